@@ -531,6 +531,8 @@ export interface Vitals {
   readonly hasPeerTls?: boolean;
   readonly revision?: number;
   readonly recoveryAdvice?: string;
+  readonly refusedOrder?: string;
+  readonly forceMark?: string;
 }
 
 export interface LongIds {

@@ -45,6 +45,9 @@ const ONLY_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   frontend: LAYERS.slice(0, LAYERS.indexOf("server")),
 };
 
+/** A frontend forces the cluster of its stopped members with their own code. It imports nothing else of a server. */
+const FORCING = /server\/lifecycle\/(steps\/forcing|facts\/force-mark|model\/intent)\.ts$/;
+
 /** In the core the same inputs give the same outputs: no clock, no random numbers, no I/O, no asynchronous calls. */
 const IMPURE =
   /\bDate\b|\bperformance\b|\bMath\.random\b|\bset(?:Timeout|Interval|Immediate)\b|\bqueueMicrotask\b|\bBun\b|\bprocess\b|\bconsole\b|\bfetch\b|\basync\b|\bawait\b|\bPromise\b|\bimport\(/;
@@ -152,6 +155,7 @@ const modules = readModules();
 test("imports go downwards", () => {
   const wrong = modules.flatMap((module) =>
     module.imports.flatMap((specifier) => {
+      if (module.layer === "frontend" && FORCING.test(specifier)) return [];
       const target = targetLayer(module, specifier);
       const below = ONLY_IMPORTS[module.layer] ?? LAYERS.slice(0, LAYERS.indexOf(module.layer));
       return target === null || target === module.layer || below.includes(target)

@@ -17,7 +17,6 @@ import { etcdRequestBytesFor } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
 import { acceptsOnlyTls } from "../net/tls.ts";
-import type { CallerRights } from "../net/wire/wire.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { relayedBackup } from "../api/backup/backup-relay.ts";
@@ -35,11 +34,12 @@ import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
 import { Membership } from "../client/membership.ts";
 import { routedKeys, Router } from "./router.ts";
-import type { ForcedStart } from "../server/lifecycle/facts/force-mark.ts";
 import { comparisonHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { journalService } from "../api/journal/journal-service.ts";
 import { reportUnsentCalls } from "./unsent-calls.ts";
+import type { CallerRights } from "../../proto/raft.ts";
+import type { ForcedStart } from "../server/lifecycle/model/intent.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;

@@ -1,17 +1,14 @@
-/** The first stage of a start: creates or rebuilds the files of a member if necessary (lifecycle/model/decide.ts), and opens them. */
+/** The first stage of serving: repairs the files of a member if necessary, and opens them. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
 import { logFileBytes } from "../engine/node/upkeep/disk-policy.ts";
 import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { planPlaceholderDb } from "../etcd-files/member-directory.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered } from "../engine/storage/storage.ts";
-import { createServer } from "./lifecycle/steps/creation.ts";
 import { ForceMark } from "./lifecycle/facts/force-mark.ts";
-import { createOrForce, heedRefusal } from "./lifecycle/steps/forcing.ts";
 import { usersAtStart } from "./lifecycle/steps/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
@@ -21,13 +18,11 @@ import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./lifecycle/steps/rebuilding.ts";
-import { chooseStart, gatherFacts } from "./lifecycle/model/decide.ts";
-import { secondClusterError } from "./lifecycle/facts/callers.ts";
-import { OtherHistoryError } from "../engine/storage/recovery/corrupt-mark.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { LingeringFiles } from "../engine/storage/copies/lingering-files.ts";
 import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
+import type { Condition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;
@@ -38,8 +33,15 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
   readonly savedUsers: AuthState;
 }
 
-/** Rejects as `startServer`. */
-export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
+/**
+ * `onWaiting` is called while a repair waits for other members. Rejects with RaftKvError: "failedPrecondition" or "corruption" when the
+ * files cannot be used, and "io" when one cannot be opened.
+ */
+export async function openFiles(
+  server: ServerProcess,
+  condition: Condition,
+  onWaiting: () => void,
+): Promise<MemberFiles> {
   const { options, syncs, metrics, system } = server;
   const { id, stateDirectory, listening } = options;
   const files = serverFiles(stateDirectory, id);
@@ -56,45 +58,29 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
     id,
     stateDirectory,
     process: server,
+    onWaiting,
   };
-  await heedRefusal(fs, options);
-  const facts = await gatherFacts(fs, options);
-  const step = chooseStart(facts);
-  if (step === "refuse") throw facts.isForked ? new OtherHistoryError(id) : secondClusterError(files);
   metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
-  if (step === "rejoin") await replaceRetired(damaged);
-  const isCopy = (step === "resume" || step === "rebuild") && (await startFromCopy(damaged));
-  if (step === "rebuild") await rebuild(damaged);
-  if (step === "force" && facts.isRetired)
-    server.log.warn(
-      "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
-    );
-  if (step === "rejoin") server.incidents.restoreUndone("retired");
+  const isRetired = condition === "retired";
+  if (isRetired) {
+    await replaceRetired(damaged);
+    server.incidents.restoreUndone("retired");
+  }
+  const isCopy = !isRetired && (await startFromCopy(damaged));
+  if (condition === "damaged") await rebuild(damaged);
   await unmarkDamaged(fs, files);
-  const opened = await createAndOpen(server, fs, reserve).catch(async (error: unknown) => {
-    const mayRebuild =
-      error instanceof RaftKvError && chooseStart({ ...facts, isDamaged: true }) === "rebuild";
-    if (!mayRebuild || !(await rebuild(damaged))) throw error;
-    return createAndOpen(server, fs, reserve);
+  // Most damage shows only when the files are opened.
+  const opened = await open(server, fs, reserve).catch(async (error: unknown) => {
+    if (!(error instanceof RaftKvError) || isRetired || !(await rebuild(damaged))) throw error;
+    return open(server, fs, reserve);
   });
-  if (step === "create" && options.asksForRestore && options.creation?.kind === "rejoin")
-    server.incidents.restoreUndone("flag");
   logRecovered(server.log, opened.recovered, isCopy);
   return opened;
 }
 
-/** Does the steps "force", "create" and "resume". Flags that have no effect on existing files are logged. */
-async function createAndOpen(
-  server: ServerProcess,
-  fs: PinnedFileSystem,
-  reserve: Reserve,
-): Promise<MemberFiles> {
-  const { options, system } = server;
-  const { id, stateDirectory, creation, listening } = options;
-  const newServer = { ...server, ...listening, fs: reserve.backing(fs), stateDirectory, id };
-  if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
-  else if (creation !== null) await createServer(newServer, creation, options.stop);
-  if (options.hasPlaceholderDb && creation !== null) await planPlaceholderDb(fs, stateDirectory);
+async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserve): Promise<MemberFiles> {
+  const { system } = server;
+  const { id, stateDirectory, intent } = server.options;
   const diskSpace = new DiskSpace(system.clock);
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
@@ -107,11 +93,14 @@ async function createAndOpen(
     }),
     maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
-  if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
+  const mark = new ForceMark(fs, stateDirectory, id);
+  if (intent.kind === "automatic" || intent.force === null) await mark.clear();
+  server.incidents.forceMark =
+    [new ForceMark(fs, stateDirectory, "frontend"), mark].find(({ isSet }) => isSet)?.path ?? "";
   const claimed = `${serverFiles(stateDirectory, id).directory}/${CLAIMED_MARK}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
-  const saved = await usersAtStart(server, newServer.fs, recovered);
+  const saved = await usersAtStart(server, reserve.backing(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
   const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);

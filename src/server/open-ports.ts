@@ -70,17 +70,6 @@ export class OpenPorts {
   }
 }
 
-/** Resolves to the result of `start`, which may make several attempts. Closes the ports if it rejects. */
-export async function startWithPorts<T>(system: System, start: (ports: OpenPorts) => Promise<T>): Promise<T> {
-  const ports = new OpenPorts(system);
-  try {
-    return await start(ports);
-  } catch (error) {
-    await ports.close();
-    throw error;
-  }
-}
-
 export class OpenPort {
   /** Where its connections and their calls wait for their turn. */
   readonly queue: TurnQueue;

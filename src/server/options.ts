@@ -21,59 +21,22 @@ import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
-import type { ForcedStart } from "./lifecycle/facts/force-mark.ts";
 import { OS_SYSTEM, type System } from "./system.ts";
 import type { OpenPorts } from "./open-ports.ts";
 import type { PortPolicy } from "./port-guard.ts";
-import type { Configuration } from "../engine/raft/configuration.ts";
-import type { ArchiveSource } from "../backup/restore-source.ts";
 import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
-import type { AutoJoin } from "./lifecycle/model/platform.ts";
 import type { Incidents } from "./recording/incidents.ts";
+import type { Callers } from "./lifecycle/facts/callers.ts";
+import { type Intent, RESUME_ONLY } from "./lifecycle/model/intent.ts";
 
 export interface Conversion extends ConvertedMembers {
   /** `convert` disposes of it. */
   readonly etcd: EtcdDirectory;
 }
-
-/** What the first members must agree on besides their addresses. */
-export interface Origin {
-  /** Tells clusters with the same addresses apart; null: none. */
-  readonly token: string | null;
-  /** The backup whose data the cluster begins with; null: it is empty. */
-  readonly backupPath: string | null;
-  /** Set if `backupPath` is an archive. */
-  readonly archive?: ArchiveSource | null;
-  /** What is added to the revision of the backup. */
-  readonly bump: number;
-}
-
-/** A cluster that is to be created. */
-export interface NewCluster {
-  /** Ascending by id. */
-  readonly members: Configuration;
-  /** Default: no token and no backup. */
-  readonly origin?: Origin;
-  /** Default: a random one. */
-  readonly clusterId?: string;
-  /** For errors: the flags that must be the same at all members. */
-  readonly sharedFlags: string;
-}
-
-/** How a server gets its files. */
-export type Creation =
-  /** As one of the first `members` of a cluster, which is created when all of them are running. */
-  | ({ readonly kind: "bootstrap" } & NewCluster)
-  /** From the files of a stopped member of etcd. */
-  | ({ readonly kind: "convert" } & Conversion)
-  /** As a replacement for a member that has lost its disk. `members` are all voters. */
-  | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
-  /** To be added to the cluster that has servers at the `contacts`, "host:port". With `clusterId`, other clusters there are ignored. */
-  | { readonly kind: "join"; readonly contacts: readonly string[]; readonly clusterId?: string };
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -81,8 +44,6 @@ interface RequiredOptions {
   readonly config: Config;
   readonly id: MemberId;
   readonly stateDirectory: string;
-  /** Creates the server's files first, if necessary; null: they must exist. */
-  readonly creation: Creation | null;
   /** The port for the other servers. It serves clients, too. */
   readonly listening: Listening;
   /** How it connects to the other servers. */
@@ -95,24 +56,22 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions extends PortPolicy {
-  /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (lifecycle/facts/callers.ts). */
-  readonly autoRejoins: boolean;
-  /** Set with --auto-join (lifecycle/member-loop.ts). */
-  readonly autoJoin: AutoJoin | null;
-  /** Whether the server runs with --restore, even if `creation` does not use it. */
+  /** What the member may do to get into a cluster. */
+  readonly intent: Intent;
+  /** The files of a stopped member of etcd, which are converted first; null: the directory has none. */
+  readonly conversion: Conversion | null;
+  /** Whether the server runs with --restore, even if the intent does not use it. */
   readonly asksForRestore: boolean;
   /** Decides only which flags its messages advise. */
   readonly hasEtcdFlags: boolean;
   readonly system: System;
-  /** Makes this server a cluster of one first (server/lifecycle/facts/force-mark.ts); null: it stays in its cluster. */
-  readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];
   /** The websites and host names that HTTP requests may come with. */
   readonly sites: Sites;
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
   readonly description: Partial<Description>;
-  /** Where the flags say that other members are, "host:port". Used only if damaged files no longer tell. */
+  /** Where the flags say that other members are, "host:port". */
   readonly contacts: readonly string[];
   /** Servers that this one reaches at another address than the others do. */
   readonly via: readonly PeerAddress[];
@@ -145,12 +104,18 @@ interface FurtherOptions extends PortPolicy {
 
 export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 
+/** The files or the cluster may decide the id. */
+export type MemberOptions = Omit<ServerOptions, "id">;
+
 /** What every stage of a start has. */
 export interface ServerProcess {
   readonly system: System;
   readonly options: ServerOptions;
   readonly openPorts: OpenPorts;
+  readonly callers: Callers;
   readonly gate: ClientGate;
+  /** Settles when the member has ended. */
+  readonly ended: PromiseWithResolvers<void>;
   /** Tells this process from a duplicate of it. */
   readonly processId: string;
   /** Ends the process with an error. */
@@ -170,11 +135,10 @@ export interface ServerProcess {
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
   system: OS_SYSTEM,
-  autoRejoins: false,
-  autoJoin: null,
+  intent: RESUME_ONLY,
+  conversion: null,
   asksForRestore: false,
   hasEtcdFlags: false,
-  forced: null,
   clientPorts: [],
   sites: NO_SITES,
   description: {},

@@ -1,5 +1,5 @@
 /**
- * Starts one member in four stages. Each returns what the later ones use:
+ * Makes a member serve when lifecycle/ has decided so, in four stages. Each returns what the later ones use:
  *
  *   1. Open the files (files.ts), and rebuild them if they are damaged (lifecycle/steps/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
@@ -34,12 +34,11 @@ import { SyncWatch } from "../api/metrics/sync-watch.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
 import { Addresses } from "../client/addresses.ts";
 import { engineParts } from "./engine-parts.ts";
-import { type MemberFiles, openFiles } from "./files.ts";
-import { OpenPorts, startWithPorts } from "./open-ports.ts";
+import type { MemberFiles } from "./files.ts";
+import { OpenPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { untilClusterReplaced } from "./lifecycle/steps/forcing.ts";
 import { startOverIfOutgrown } from "./lifecycle/steps/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, logFirstPeers, publish, removal } from "./publishing.ts";
@@ -48,7 +47,7 @@ import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./membership/own-address.ts";
 import { faultOf } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
-import { keepPeerHint, recallAddresses } from "./peer-hint.ts";
+import { keepPeerHint } from "./peer-hint.ts";
 import { PeerWatch } from "./peer-watch.ts";
 import { UsersWatch } from "./membership/users-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
@@ -56,13 +55,12 @@ import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
-import { LeftBehindError } from "../engine/storage/refusal.ts";
 import { ClientGate } from "./client-gate.ts";
-import { yieldToRival } from "./membership/recovery/rival-forces.ts";
 import { closeUntilStandby } from "./membership/awaited-standby.ts";
 import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
-import { ServingMember } from "./membership/resizer.ts";
-import { rejectWithNextStep } from "./lifecycle/next-step.ts";
+import type { Members } from "../api/members.ts";
+import { Callers } from "./lifecycle/facts/callers.ts";
+import { withNextStep } from "./lifecycle/next-step.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -81,24 +79,32 @@ const NEW_LEADER_MS = 300;
 const FIRST_LEADER_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
 
-/**
- * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
- * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
- * A caller that may try again passes `openPorts`, which then stay open. `earlier` has the events of a caller that has created the files.
- */
+export interface ServingParts {
+  readonly files: MemberFiles;
+  readonly node: Node;
+  readonly members: Members;
+}
+
+/** Decides whether the member may go on serving (lifecycle/serving-loop.ts). */
+export interface MemberSupervision {
+  /** Called before the node starts. Rejects with NeedsRebuildError if it must not. */
+  prepare(): Promise<void>;
+  /** Resolves to why the process must start again, or to null when `stop` is aborted. Rejects if it must end. */
+  run(stop: AbortSignal): Promise<string | null>;
+  /** Resolves when the member may stop after SIGTERM. `drain` sends its clients to other members. */
+  beforeStop(drain: () => Promise<void>): Promise<void>;
+}
+
+/** Does the stages 2 to 4. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
 export async function startServer(
-  options: ServerOptions,
-  openPorts?: OpenPorts,
-  earlier: Journal["events"] = [],
+  server: ServerProcess,
+  files: MemberFiles,
+  supervise: (parts: ServingParts) => MemberSupervision,
 ): Promise<RunningServer> {
-  if (openPorts === undefined) return startWithPorts(options.system, (own) => startServer(options, own));
+  const { options, openPorts, ended } = server;
   const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
-  const ended = Promise.withResolvers<void>();
-  const server = newProcess(options, ended.reject, openPorts);
-  for (const event of earlier) server.journal.receive(event);
   const { log, authenticator } = server;
-  // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();
   let isStartingOver = false;
   const onFailure = (error: unknown): void => {
@@ -106,8 +112,6 @@ export async function startServer(
       endAfter(error, server, files, engine.node, ports, ended.reject);
   };
 
-  await recallAddresses(server);
-  const files = await openFiles(server).catch((error: unknown) => rejectWithNextStep(server, error));
   const engine = system.createEngine(
     engineParts(server, files, onFailure, (event) => recorder.happened(event)),
   );
@@ -123,10 +127,9 @@ export async function startServer(
   checkAddress(server, node);
   const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
   server.gate.holdUntil(usersWatch.asked);
-  const joined =
-    options.autoJoin && new ServingMember(server, options.autoJoin, files, node, services.members);
+  const supervision = supervise({ files, node, members: services.members });
   try {
-    if (joined !== null) await joined.prepare();
+    await supervision.prepare();
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
@@ -195,13 +198,7 @@ export async function startServer(
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
-  untilClusterReplaced(membership, stopping.signal).catch((error: unknown) =>
-    joined !== null && error instanceof LeftBehindError
-      ? joined.retire("replaced").then(restart).catch(ended.reject)
-      : ended.reject(error),
-  );
-  joined?.run(stopping.signal).then(restart).catch(ended.reject);
-  if (joined === null) yieldToRival(server, files.identity, node, stopping.signal).catch(ended.reject);
+  supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
@@ -224,7 +221,7 @@ export async function startServer(
     });
   }
   if (options.stopsWhenRemoved) {
-    if (joined === null) void removal(membership, stopping.signal).then(ended.resolve);
+    if (options.intent.kind === "manual") void removal(membership, stopping.signal).then(ended.resolve);
     logFirstPeers(membership, stopping.signal).catch(ended.reject);
   }
   startOverIfOutgrown(server, files, node, stopping.signal, async () => {
@@ -239,7 +236,10 @@ export async function startServer(
     stopped: ended.promise.catch(async (error: unknown) => {
       recorder.end(error);
       await recorder.close();
-      return rejectWithNextStep(server, error, node.status().configuration);
+      // Callers decide by the class of the error, so it is not wrapped.
+      if (error instanceof RaftKvError)
+        error.message = await withNextStep(server, error, node.status().configuration);
+      throw error;
     }),
     async untilReady() {
       await (published ?? caughtUp(membership, stopping.signal));
@@ -249,7 +249,7 @@ export async function startServer(
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
       isAskedToStop = true;
-      if (joined !== null && restarting === null) await joined.stayForRemoval(() => ports.drainClients());
+      if (restarting === null) await supervision.beforeStop(() => ports.drainClients());
       await (restarting ?? shutDown());
       ended.resolve();
     },
@@ -258,8 +258,8 @@ export async function startServer(
 
 export function newProcess(
   options: ServerOptions,
-  end: ServerProcess["end"],
   openPorts: OpenPorts = new OpenPorts(options.system),
+  callers: Callers = new Callers(options.system.clock, options.dialer.network.resolver),
 ): ServerProcess {
   const { config, id, stateDirectory, listening, system } = options;
   const { clock } = system;
@@ -269,14 +269,17 @@ export function newProcess(
   const log = journalledLogger(plainLog, journal);
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   const authenticator = new Authenticator({ ...options, secretPath }, system.secretFile.open(secretPath));
+  const ended = Promise.withResolvers<void>();
   return {
     processId,
+    callers,
+    ended,
     openPorts,
     gate: new ClientGate(),
     journal,
     incidents: new Incidents(journal, system),
     audit: new Audit(journal, clock),
-    end,
+    end: ended.reject,
     system,
     authenticator,
     secretPath,

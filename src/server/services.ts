@@ -120,7 +120,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     accounting,
     series,
     usesPeerPorts: (call) =>
-      options.autoJoin !== null && call.connection.localPort === options.listening.port,
+      options.intent.kind === "automatic" && call.connection.localPort === options.listening.port,
   });
   const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
   const stop = (): void => {
@@ -239,14 +239,7 @@ function nativeContext(
     clock,
     version,
     processId: server.processId,
-    onClaim: claimHandler({
-      ...server,
-      ...options,
-      fs,
-      files: serverFiles(stateDirectory, id),
-      identity,
-      node,
-    }),
+    onClaim: claimHandler(server, identity, node),
     whyUnwanted: (address) => whyUnwanted(server, identity.clusterId, address),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),

@@ -52,10 +52,11 @@ export class SetAsideKeeper {
   async #step(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
     const { log, system } = this.#process;
-    const { autoJoin, stateDirectory } = this.#process.options;
-    const removed = autoJoin
-      ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
-      : [];
+    const { intent, stateDirectory } = this.#process.options;
+    const removed =
+      intent.kind === "automatic"
+        ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
+        : [];
     const all = [...removed, ...(await listSetAside(fs, this.#files))];
     if (all.length === 0) return RETRY_MS;
     const nowMs = system.clock.nowMs();

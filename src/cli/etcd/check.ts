@@ -3,8 +3,11 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
-import { PLAIN_DIALER } from "../../net/dialer.ts";
-import { checkConversion, type ConversionPlan, type Findings } from "../../server/lifecycle/steps/conversion-check.ts";
+import {
+  checkConversion,
+  type ConversionPlan,
+  type Findings,
+} from "../../server/lifecycle/steps/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
@@ -13,7 +16,7 @@ import { dataDirectoryOf } from "./flags.ts";
 import { readSettings } from "./image/image-settings.ts";
 import { findPlace } from "./peers/own-place.ts";
 import { rootPasswordOf, systemWithSecret } from "./secrets.ts";
-import { checkDiscovery, locateNewMember } from "./initial-cluster.ts";
+import { checkDiscovery, creationOfFlags } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
 import {
@@ -23,8 +26,8 @@ import {
   tolerating,
   warnOfIgnored,
 } from "../legacy/tolerance.ts";
-import { serverIn } from "../../server/lifecycle/steps/locating.ts";
 import type { Flags, Settings } from "./flag-table.ts";
+import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
@@ -91,7 +94,7 @@ async function checkFiles(flags: Flags, provesMembers: boolean, findings: Findin
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
   const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
-  if (!callsOthers) await locateNewMember(flags, new AbortController().signal, PLAIN_DIALER);
+  if (!callsOthers) await creationOfFlags(flags, new AbortController().signal);
   return NO_PLAN;
 }
 

@@ -68,9 +68,12 @@ export const OWN_FLAGS = {
     "Not in etcd: as --auto-join, and follow the size of this StatefulSet, in which the member runs",
   ),
   "replace-cluster": option(
-    "ID[@TERM]",
-    matching(/^[\w-]+(?:@\d{1,15})?$/, "ID or ID@TERM, as in the log of a member without a leader"),
-    "Not in etcd: with --auto-join, replace this lost cluster once: from --survivor, from --restore, or else by an empty one",
+    "ORDER",
+    matching(
+      /^[\w-]+(?:@\d{1,15})?(?::(?:restore|empty|force:[^:,]+(?::[^:,]+)?))?$/,
+      "an order from the log of a member without a leader, or ID or ID@TERM",
+    ),
+    "Not in etcd: with --auto-join, replace a lost cluster once, by the order that its members log. ID[@TERM] alone replaces it from --survivor, from --restore, or else by an empty one",
   ),
   survivor: option(
     "NAME[:LOST+LOST]",

@@ -1,4 +1,4 @@
-/** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
+/** Translates the flags of etcd into the intent of a member. As in etcd, the --initial flags count only until it has files. */
 import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
@@ -6,117 +6,101 @@ import { convertedMembers } from "../../etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
-import type { Dialer } from "../../net/dialer.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
-import type { AutoRejoin } from "../../server/lifecycle/steps/auto-rejoin.ts";
 import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { NamedUrl } from "./flags.ts";
-import {
-  findAddedMember,
-  findLostMember,
-  serverIn,
-  type LocatedMember,
-} from "../../server/lifecycle/steps/locating.ts";
-import type { Origin } from "../../server/options.ts";
-import { OS_SYSTEM } from "../../server/system.ts";
 import { checkFounders, foundersIn } from "./peers/peer-lists.ts";
 import type { Flags, Settings } from "./flag-table.ts";
+import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
+import type { Creation, ManualIntent, Origin } from "../../server/lifecycle/model/intent.ts";
+import type { Conversion } from "../../server/options.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
 const RESOLVE_MS = 30_000;
 const RESOLVE_PAUSE_MS = 1000;
 
-/** Returns the member's id, and how it gets its files. Rejects with UsageError and RaftKvError. */
-export async function locateMember(
+/** Resolves to null unless the directory has files of etcd. Rejects with RaftKvError. */
+export async function conversionOf(flags: Flags, directory: string): Promise<Conversion | null> {
+  if (!(await needsConversion(new OsFileSystem(), directory))) return null;
+  warnNotRestored(
+    withoutForcedBump(flags),
+    `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
+  );
+  const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
+  return { etcd, ...convertedMembers(etcd, flags["force-new-cluster"]) };
+}
+
+/** Rejects with UsageError and RaftKvError. */
+export async function manualIntentOf(
   flags: Flags,
   directory: string,
   stop: AbortSignal,
-  dialer: Dialer,
-): Promise<LocatedMember> {
+): Promise<ManualIntent> {
   // Refuses half of a bump, and --at without an archive, also where they would have no effect.
-  bumpOf(flags);
-  restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
-  if (await needsConversion(new OsFileSystem(), directory)) {
-    warnNotRestored(
-      flags,
-      `${directory} has data of etcd, which is converted. A restore needs an empty --data-dir`,
-    );
-    const etcd = await openEtcdDirectory(new OsFileSystem(), directory, flags["wal-dir"] ?? undefined);
-    const members = convertedMembers(etcd, flags["force-new-cluster"]);
-    return { id: members.serverId, creation: { kind: "convert", etcd, ...members } };
-  }
-  const existing = await serverIn(new OsFileSystem(), directory);
-  if (existing !== null) {
+  const { bump } = originOf(flags);
+  const listed = initialUrls(flags).filter(({ name }) => name === flags.name);
+  const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
+  return {
+    kind: "manual",
+    id: null,
+    addresses: [...new Set([...listed, ...advertised].map(formatAddress))],
+    creation: await creationIn(withoutForcedBump(flags), directory, stop),
+    rejoinsIfListed: flags["auto-rejoin"],
+    force: flags["force-new-cluster"] ? { bump } : null,
+  };
+}
+
+/** The bump of a force asks for no restore. */
+function withoutForcedBump(flags: Flags): Flags {
+  const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
+  return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
+}
+
+async function creationIn(flags: Flags, directory: string, stop: AbortSignal): Promise<Creation | null> {
+  if (await needsConversion(new OsFileSystem(), directory)) return null;
+  if ((await serverIn(new OsFileSystem(), directory)) !== null) {
     warnNotRestored(
       flags,
       `${directory} already has data, which is served. A restore needs an empty --data-dir`,
     );
     if (flags.rejoin) createLogger("server").warn(`--rejoin has no effect: ${directory} already has data`);
-    return { id: existing, creation: null };
+    return null;
   }
   await warnOfUnusedLog(flags, directory);
-  return locateNewMember(flags, stop, dialer);
+  // With --auto-rejoin, wrong flags matter only if no cluster lists the member.
+  return creationOfFlags(flags, stop).catch((error: unknown): Creation => {
+    if (error instanceof UsageError) return { kind: "invalid", error };
+    throw error;
+  });
 }
 
-/** Does the same for a member without files. Only one that joins or rejoins calls other members. */
-export async function locateNewMember(
-  flags: Flags,
-  stop: AbortSignal,
-  dialer: Dialer,
-): Promise<LocatedMember> {
+/** Resolves to how a member without files gets them. Rejects with UsageError. */
+export async function creationOfFlags(flags: Flags, stop: AbortSignal): Promise<Creation> {
   const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
   const listed = urls.filter(({ name }) => name === flags.name);
   if (listed.length === 0)
     throw new UsageError(`--initial-cluster has no member ${JSON.stringify(flags.name)}`);
   const advertised = flags["initial-advertise-peer-urls"] ?? [];
   await Promise.all(Array.from(advertised, (url) => requireListed(url, listed, flags.name, stop)));
-  const own = [...new Set([...listed, ...advertised].map(formatAddress))];
   if (flags.rejoin || flags["initial-cluster-state"] === "existing") {
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
-    const contacts = contactsOf(flags);
-    return (flags.rejoin ? findLostMember : findAddedMember)({
-      own,
-      contacts,
-      stop,
-      dialer,
-      clock: OS_SYSTEM.clock,
-    });
+    return { kind: flags.rejoin ? "lost" : "added" };
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   const named = foundersIn(urls);
   checkFounders(named);
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
-  return {
-    id: named.findIndex(({ name }) => name === flags.name),
-    creation: {
-      kind: "bootstrap",
-      members,
-      origin: originOf(flags),
-      sharedFlags: "flags",
-    },
-  };
+  const id = named.findIndex(({ name }) => name === flags.name);
+  return { kind: "bootstrap", id, members, origin: originOf(flags), sharedFlags: "flags" };
 }
 
 /** Throws UsageError. */
 export function originOf(flags: Flags): Origin {
   const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
   return { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump: bumpOf(flags) };
-}
-
-/** Returns what --auto-rejoin needs to know. */
-export function autoRejoinOf(flags: Flags, directory: string, stop: AbortSignal, dialer: Dialer): AutoRejoin {
-  const urls = initialUrls(flags);
-  return {
-    system: OS_SYSTEM,
-    own: urls.filter(({ name }) => name === flags.name).map(formatAddress),
-    contacts: contactsOf(flags),
-    stop,
-    dialer,
-    hasData: () => hasData(directory),
-  };
 }
 
 /** Rejects with UsageError if the member would need discovery. Without it, each member would bootstrap a cluster of its own. */
@@ -162,7 +146,7 @@ async function requireListed(
 }
 
 /** Not an error: a service manager starts a member with the same flags every time (B4). */
-export function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
+function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
   if (restore !== null || bump > 0)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }

@@ -4,11 +4,11 @@
  */
 import { INCARNATIONS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
 import { majority } from "../../engine/raft/quorum.ts";
-import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
-import { bestSurvivor } from "../../engine/storage/recovery/survivor-ranking.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
 import { byId, nameSuffix, type Naming } from "./naming.ts";
+import type { MemberStatus, ServerStatus } from "../../../proto/raft.ts";
+import { rankSurvivors, rankedFilesOf } from "../../engine/storage/recovery/survivor-ranking.ts";
 
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
@@ -100,9 +100,14 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
       ? "the member with the most complete log"
       : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
+  // The flag acts only if the previous start did not have it (B6).
+  const mark = survivor?.vitals?.forceMark;
+  const unmark = mark
+    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.target(survivor.id)}, `
+    : "";
   const force = isSupervised
-    ? `stop the frontend, and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
-    : `stop all members, and start ${chosen} once with "${FORCE_FLAGS}"`;
+    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
+    : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_FLAGS}"`;
   return (
     (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
@@ -110,6 +115,15 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
     "That loses the history, and the acknowledged writes that only the others had. " +
     unrankedAdvice(members, survivor, naming) +
     'An archive or a stopped member may have more: see "A lost majority" in the manual first.'
+  );
+}
+
+/** Returns the member with which a cluster should go on after it has lost its majority; null if none has an entry. */
+export function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
+  const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
+  return (
+    rankSurvivors(Array.from(candidates, (status) => ({ ...rankedFilesOf(status), status })))[0]?.status ??
+    null
   );
 }
 

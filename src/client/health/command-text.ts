@@ -25,7 +25,7 @@ export function quotedCommand(...words: Words): string {
 }
 
 export function shellWord(text: string): string {
-  return /^[\w=,.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`;
+  return /^[\w=,.:/@+-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`;
 }
 
 /** Returns the sentences on how to make room in the store. */

@@ -1,7 +1,7 @@
 /**
  * --force-new-cluster in a state directory that a frontend supervises:
  *
- *   1. Stop the servers. Make the one with the most complete log a cluster of one (server/lifecycle/facts/force-mark.ts).
+ *   1. Stop the servers. Make the one with the most complete log a cluster of one (server/lifecycle/steps/forcing.ts).
  *   2. Set the files of all others aside, so that their ids can be used for new members.
  *   3. Record the new cluster.
  *
@@ -17,13 +17,15 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
-import { ForceMark, forceNewCluster, type ForcedStart } from "../../server/lifecycle/facts/force-mark.ts";
+import { ForceMark } from "../../server/lifecycle/facts/force-mark.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
 import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
+import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
+import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
  * Makes the steps above as far as they are due. `forced` null: the frontend was started without the flag. The caller holds the
@@ -40,7 +42,8 @@ export async function settleForcing(
   if (forced === null) await mark.clear();
   else {
     await mark.repeatRefusal();
-    if (mark.admitsFlag(logger)) await forceSurvivor(local, config, mark, forced, graceMs);
+    if (mark.isSet) mark.logIgnored(logger);
+    else await forceSurvivor(local, config, mark, forced, graceMs);
   }
   await recordSurvivor(local, graceMs);
 }
@@ -53,18 +56,23 @@ async function forceSurvivor(
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
-  if ((await serversWithFiles(fs, stateDirectory)).length === 0) {
-    await mark.set();
-    return logger.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
-  }
+  if ((await serversWithFiles(fs, stateDirectory)).length === 0) return mark.ignoreWithoutData(logger);
   await local.processes.endAll(graceMs);
   const { id, unreadable } = await findSurvivor(fs, stateDirectory);
   for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
   await forceNewCluster(
-    { fs, stateDirectory, id, addresses: new Addresses(config, []), authenticator: local.authenticator },
+    {
+      fs,
+      stateDirectory,
+      id,
+      addresses: new Addresses(config, []),
+      authenticator: local.authenticator,
+      log: logger,
+    },
     mark,
     bump,
-    logger,
+    crypto.randomUUID(),
+    null,
   );
 }
 

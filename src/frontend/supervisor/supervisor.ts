@@ -13,7 +13,6 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import type { ForcedStart } from "../../server/lifecycle/facts/force-mark.ts";
 import { settleForcing } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
@@ -23,6 +22,7 @@ import { findUnrecordedCluster, adoptableSeeds } from "./lost-record.ts";
 import type { ServerProcess } from "./process-table.ts";
 import { hasStateFile, setServerAside } from "./stopped-servers.ts";
 import { checkWitnesses } from "./server-statuses.ts";
+import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 
 /** In milliseconds. */
 export interface SupervisorTimings {

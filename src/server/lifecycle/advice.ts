@@ -1,56 +1,186 @@
-/** The one command that ends the wait of a cluster with --auto-join, and what it loses. */
-import { quotedCommand, shellWord } from "../../client/health/command-text.ts";
-import { NO_CLUSTER, orderText, survivorText, targetText, type Order } from "./model/order.ts";
+/** Puts the results of `decide` into words: why a member waits, the one command that ends that, and what the command loses. */
+import { unreachable } from "../../base/assert.ts";
+import { quotedCommand, saveCommand, shellWord } from "../../client/health/command-text.ts";
+import { withoutAdvice } from "../../engine/storage/refusal.ts";
+import { clustersAmong } from "./model/clusters.ts";
+import { type Facts, NOBODY_ASKED, holdersAmong } from "./model/facts.ts";
+import { type AutomaticIntent, automaticOf } from "./model/intent.ts";
+import { NO_CLUSTER, type Order, orderText, parseOrder } from "./model/order.ts";
+import { isFromElsewhere } from "./model/own-presence.ts";
 import type { AutoJoin, PeerName, PlatformView } from "./model/platform.ts";
-import type { Census } from "../membership/recovery/census.ts";
-import { remedyFor, silentOf } from "./model/verdict.ts";
+import type { Advice, WaitStep } from "./model/step.ts";
+import { PARTITION_MS, isSilent } from "./model/verdict.ts";
 
-/** What an order is judged by, besides a census. */
-export interface Setting {
-  readonly autoJoin: AutoJoin;
-  /** null: there is no platform. */
-  readonly view: PlatformView | null;
-  /** The last order that has met a leader; "": none. */
-  readonly refused: string;
+/** `failure` is why the files could not be opened; null if that was not tried. */
+export function waitingText(
+  { obstacle, advice }: WaitStep,
+  facts: Facts,
+  directory: string,
+  failure: Error | null,
+): string {
+  const { local, recalled } = facts;
+  const { view, peers, wanted, failure: lookupFailure } = facts.survey ?? NOBODY_ASKED;
+  const own = local.kind === "files" ? local : null;
+  const running = clustersAmong(peers)
+    .map(({ clusterId }) => clusterId)
+    .join(" and ");
+  const meant = view?.record?.clusterId ?? running;
+  const remedy = advice === null ? "" : adviceText(advice, facts);
+  switch (obstacle) {
+    case "listening":
+    case "searching":
+      return "it is looking for its cluster";
+    case "called":
+      return `cluster ${recalled.calledBy} is running, and calls this server, which has no files: add its other members to --initial-cluster or --peers`;
+    case "noPlatform":
+      return `the StatefulSet and the record of the cluster cannot be read: ${lookupFailure}. Check the API server and the Role of this pod`;
+    case "notWanted":
+      return `the wanted size is ${view?.wantedSize}, which leaves this member out. It joins when the size rises`;
+    case "notAllEmpty": {
+      const others = wanted.filter(({ address }) =>
+        peers.some((peer) => peer.address === address && peer.kind !== "empty"),
+      );
+      return `a new cluster begins when all wanted members answer without files, and these do not: ${namesOf(others)}. Start them`;
+    }
+    case "noCluster":
+      if (view !== null) return `no cluster answers yet. ${wanted[0]?.name} begins it: see its log`;
+      return (
+        `no cluster answers yet. ${lookupFailure && `${lookupFailure}. `}If one exists, start its members, and name one of them in --initial-cluster ` +
+        `unless it has had this member. Only for a new cluster without data, start ${namesOf(wanted) || "its first members"}`
+      );
+    case "earlierCluster": {
+      const how = howToOrder(automaticOf(facts.intent), view, {
+        kind: "restore",
+        clusterId: NO_CLUSTER,
+        term: null,
+      });
+      const noEffect = advice === null ? "" : noEffectText(advice, facts);
+      return `${noEffect || "there has been a cluster here before."} To restore its backup, ${how}. With :empty in place of :restore, the cluster begins without any data`;
+    }
+    case "noLeader": {
+      if (advice !== null && remedy !== "") return leaderlessText(advice, facts);
+      const known = meant || (own ?? recalled.cluster)?.clusterId;
+      return `${known ? `cluster ${known}` : "its cluster"} has no leader that answers. Start its members`;
+    }
+    case "severalClusters":
+      return `the clusters ${running} answer. Stop the members of the wrong one`;
+    case "removed":
+      return `this member has been removed from its cluster. Stop it. To add it again, empty ${directory}`;
+    case "otherCluster":
+      return (
+        `${directory} has files of cluster ${own?.clusterId}, but this is the address of a member of cluster ${meant}. Mount the right ` +
+        `volume, or empty this one after ${saveCommand(directory)}` +
+        (view?.record ? ". If the record is left from an earlier installation, delete its ConfigMap" : "")
+      );
+    case "namedAsLost":
+      return `the order ${advice?.order} names this member as lost, so its files do not run. It joins the new cluster when the survivor answers. ${remedy}`;
+    case "copy":
+      return `${directory} is a copy from the installation at ${own?.listed[0]}, which this member leaves alone. ${remedy}`;
+    case "cannotRun": {
+      const why =
+        failure === null
+          ? `they are ${own?.condition === "intact" ? "damaged" : own?.condition}`
+          : withoutAdvice(failure.message);
+      const retry = "To try a repair again, restart this member without an order";
+      return `cluster ${own?.clusterId} has no leader. ${remedy} (The files of this member cannot run: ${why}. ${retry}.)`;
+    }
+    default:
+      return unreachable(obstacle);
+  }
+}
+
+export function givenUpText(standing: "removed" | "replaced" | "outdated", clusterId: string): string {
+  return {
+    removed: "this member has been removed from its cluster",
+    replaced: `cluster ${clusterId} has been replaced`,
+    outdated: "the files of this member are a copy from the time when it was the only voter",
+  }[standing];
 }
 
 /** Returns "" if there is nothing to advise. */
-export function remedyText(setting: Setting, clusterId: string, census: Census): string {
-  const { autoJoin, view, refused } = setting;
-  const remedy = remedyFor(clusterId, census, view?.wantedSize ?? Infinity, refused);
-  const silent = silentOf(census).join(", ");
-  if (remedy === null) return silent === "" ? "" : `There is no answer from ${silent}.`;
-  if (remedy.kind === "scale") {
-    const scale = kubectl(autoJoin.self, "scale statefulset", "", `--replicas=${remedy.size}`);
-    return `The wanted size leaves voters out. Run ${scale}, which loses nothing.`;
+export function leaderlessText(advice: Advice, facts: Facts): string {
+  const text = adviceText(advice, facts);
+  const cluster = advice.clusterId === NO_CLUSTER ? "an earlier cluster" : `cluster ${advice.clusterId}`;
+  return text && `${cluster} has no leader. ${text}`;
+}
+
+/** Returns the sentences that the log, `raftkv check` and the dashboard have in common; "" if there is nothing to advise. */
+export function adviceText(advice: Advice, facts: Facts): string {
+  return `${noEffectText(advice, facts)} ${remedyText(advice, facts)}`.trim();
+}
+
+/** Returns a sentence; "" if there is no order, or it can act. */
+export function noEffectText({ order, objection }: Advice, { survey }: Facts): string {
+  if (survey?.view?.record?.replaced.includes(parseOrder(order)?.clusterId ?? "") === true)
+    return `The order ${order} has been carried out, and does not act again.`;
+  return objection === "" ? "" : `The order ${order} has no effect: ${objection}.`;
+}
+
+function remedyText(advice: Advice, facts: Facts): string {
+  const { remedy, order } = advice;
+  const intent = automaticOf(facts.intent);
+  const view = facts.survey?.view ?? null;
+  switch (remedy?.kind) {
+    case undefined:
+      return silenceText(advice);
+    case "awaitMember":
+      return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
+    case "removeOrder":
+      return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
+    case "scale":
+      return `The wanted size leaves voters out. Run ${kubectl(intent.self, "scale statefulset", "", `--replicas=${remedy.size}`)}, which loses nothing.`;
+    case "force": {
+      const force = `${howToOrder(intent, view, remedy)} to go on with`;
+      if (facts.local.kind === "files" && isFromElsewhere(intent, facts.local))
+        return `${silenceText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history.`.trim();
+      return (
+        `${silenceText(advice)} Bringing the other members back with their files loses nothing. ` +
+        `If their files are lost for good, ${force} those of ${remedy.survivor}. ` +
+        "That loses the history, and the acknowledged writes that only the others had. " +
+        'An archive may have more: see "A lost majority" in the manual first.'
+      ).trim();
+    }
+    case "restore":
+    case "empty":
+      return restoreText(intent, view, remedy);
   }
-  if (remedy.kind === "force")
-    return (
-      "Bringing the other members back with their files loses nothing. " +
-      (silent === "" ? "" : `There is no answer from ${silent}, which may still be running. `) +
-      `If their files are lost for good, ${howToOrder(setting, remedy)} to go on with those of ${remedy.survivor}. ` +
-      "That loses the history, and the acknowledged writes that only the others had. " +
-      'An archive may have more: see "A lost majority" in the manual first.'
-    );
+}
+
+function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {
+  const silent = members.filter(isSilent);
+  if (silent.length === 0) return "";
+  const noAnswer = `There is no answer from ${namesOf(silent)}`;
+  if (holdersAmong(members).length === 0)
+    return `${noAnswer}. Start them, with empty volumes if their files are lost.`;
+  if (!mayServeElsewhere) return `${noAnswer}, which may still be running.`;
+  const later =
+    remedy === null
+      ? ` If they are lost for good, this member prints a command ${PARTITION_MS / 1000} s after its last leader.`
+      : "";
+  return (
+    `${noAnswer}, which are a majority, and may be serving behind a broken network. Wait, and check them first: run "raftkv check" on their machines. ` +
+    `Give no order while they run, because they would drop their writes.${later}`
+  );
+}
+
+function restoreText(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
+  const how = howToOrder(intent, view, order);
   if (view === null)
-    return `No member has usable files. To restore a backup, ${howToOrder(setting, remedy)} and --restore FILE.`;
-  const anew = `To restore the source of ${view.order} instead, run ${kubectl(autoJoin.self, "delete configmap", "-cluster")}.`;
+    return `No member has usable files. To restore a backup, ${how} and --restore FILE. With :empty in place of :restore, the cluster begins without any data.`;
+  const anew = `To restore the source of ${view.order} instead, run ${kubectl(intent.self, "delete configmap", "-cluster")}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
-    `If they are lost for good, ${howToOrder(setting, remedy)} to restore this cluster's backup. That loses the history, and the writes ` +
+    `If they are lost for good, ${how} to restore this cluster's backup. That loses the history, and the writes ` +
     "after the backup. With :empty in place of :restore, the cluster begins without any data." +
     (view.order === `${NO_CLUSTER}:restore` ? ` ${anew}` : "")
   );
 }
 
-export function howToOrder({ autoJoin, view }: Setting, order: Order): string {
-  if (view === null) {
-    const survivor = order.kind === "force" ? ["--survivor", survivorText(order)] : [];
-    return `start the members with ${quotedCommand("--replace-cluster", targetText(order), ...survivor)}`;
-  }
+export function howToOrder({ self }: AutoJoin, view: PlatformView | null, order: Order): string {
+  if (view === null) return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}`;
   const value = `recover=${orderText(order)}`;
   if (view.upgradeCommand === "")
-    return `run ${kubectl(autoJoin.self, "annotate statefulset", "", "--overwrite", `raftkv/${value}`)}`;
+    return `run ${kubectl(self, "annotate statefulset", "", "--overwrite", `raftkv/${value}`)}`;
   const values = [`replicaCount=${view.wantedSize}`, value].map((each) => (view.valuesPrefix ?? "") + each);
   return `run "${view.upgradeCommand} --set ${shellWord(values.join())}"`;
 }
@@ -60,4 +190,8 @@ function kubectl({ address }: PeerName, action: string, suffix: string, ...words
   const [pod = "", , namespace] = address.replace(/:\d+$/, "").split(".");
   const place = namespace === undefined ? [] : ["-n", namespace];
   return quotedCommand("kubectl", ...action.split(" "), pod.replace(/-?\d+$/, suffix), ...place, ...words);
+}
+
+function namesOf(members: readonly { readonly name: string }[]): string {
+  return members.map(({ name }) => name).join(", ");
 }

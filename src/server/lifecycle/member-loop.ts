@@ -1,295 +1,267 @@
 /**
- * Starts a member with --auto-join. It observes (survey.ts), decides (lifecycle/model/decide.ts) and takes one step, until it has files that
- * may run. Every refusal is a wait: the member is alive and not ready, and logs what it waits for. serving-member.ts goes on from there.
+ * Runs a member: gathers the facts, asks `decide` (model/decide.ts), and takes the step, until the member serves. serving-loop.ts then
+ * goes on with the same table.
  */
-import { defined, unreachable } from "../../base/assert.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import type { Logger } from "../../base/observability/logger.ts";
-import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { assert } from "../../base/assert.ts";
+import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 import { pause } from "../../engine/node/clock.ts";
-import type { Member } from "../../engine/raft/entry.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
-import { restoredBeginning } from "../../engine/storage/recovery/restored-state.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
-import { listServers } from "../../engine/storage/server-files.ts";
-import { planPlaceholderDb } from "../../etcd-files/member-directory.ts";
-import { callOnce } from "../../net/probe.ts";
-import { startWithPorts, type OpenPorts } from "../open-ports.ts";
-import type { Origin, ServerOptions } from "../options.ts";
-import { newProcess, startServer, type RunningServer } from "../server.ts";
-import { fetchSecret } from "../shared-secret.ts";
-import { bootstrap, EMPTY_ORIGIN } from "./steps/bootstrap.ts";
-import { ClaimedError } from "./facts/callers.ts";
-import { checkDisk, serveWaiting, type NewServer } from "./steps/new-server.ts";
-import { rejoin } from "./steps/rejoin.ts";
-import { logRestored, openBackup } from "./steps/restoring.ts";
-import { chooseJoin, standingOf, type JoinStep } from "./model/decide.ts";
-import { foundAlone, recordCluster } from "./steps/founding.ts";
-import { finishPuttingAway, markFiles, ownFiles, putAway, type Mark } from "./facts/own-files.ts";
-import type { AutoJoin } from "./model/platform.ts";
-import { OrderedStart } from "../membership/recovery/ordered-start.ts";
-import { observe, type Observation, type SeenCluster } from "./facts/survey.ts";
-import { waitingText } from "../membership/waiting-text.ts";
+import { type MemberFiles, openFiles } from "../files.ts";
+import type { MemberOptions, ServerProcess } from "../options.ts";
+import { recallAddresses } from "../peer-hint.ts";
+import { type RunningServer, startServer } from "../server.ts";
+import { Actions } from "./act.ts";
+import { leaderlessText, noEffectText, waitingText } from "./advice.ts";
+import { type Decision, Observer } from "./facts/observer.ts";
+import { finishPuttingAway } from "./facts/own-files.ts";
+import { examineLog, readLocal } from "./facts/read-local.ts";
+import { type Facts, type NoFiles, type OwnFiles, type Presence, filesOf } from "./model/facts.ts";
+import { type BootstrapStep, type ManualIntent, heedsClaims } from "./model/intent.ts";
+import { UNTOLD, presenceWhileWaiting } from "./model/own-presence.ts";
+import type { Action, ServeStep, WaitStep } from "./model/step.ts";
+import { withNextStep } from "./next-step.ts";
+import { RepeatingLog } from "./repeating-log.ts";
+import { ServingLoop } from "./serving-loop.ts";
+import { StartingMember } from "./starting-member.ts";
+import { reviewFlags } from "./steps/refusing.ts";
 
 const RETRY_MS = 1000;
-const ADMIT_TIMEOUT_MS = 10_000;
-const REPEAT_LOG_MS = 30_000;
+/** For the waits that end by themselves within seconds. */
+const SHORT_RETRY_MS = 200;
+/** How often a step that waits for other members is decided again. */
+const RECONSIDER_MS = 2000;
 /** A failed start may have left files open, so the next attempt is that of a new process. */
 const RESTART_MS = 30_000;
 
 /**
- * What other members are told: "waiting" without files, and "stopped" with files that cannot run. Both count as a loss for an order. They
- * get no status while the files are "unreadable", and while a step may be changing them, which is null.
+ * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
+ * and NeedsRebuildError if the process must start again. With a manual intent, it also rejects with the reason why the member cannot start.
  */
-type Role = "waiting" | "stopped" | "unreadable" | null;
-
-type JoinOptions = Omit<ServerOptions, "id" | "creation">;
-
-/**
- * Resolves when the member runs. `origin` counts only for the first members of a new cluster. Rejects with RaftKvError: "unavailable"
- * when `options.stop` is aborted, "io" if a port cannot be opened, and NeedsRebuildError if the process must start again.
- */
-export function startAutoJoin(options: JoinOptions, origin: Origin = EMPTY_ORIGIN): Promise<RunningServer> {
-  return startWithPorts(options.system, (ports) => new JoiningMember(options, origin, ports).start());
+export async function startMember(options: MemberOptions): Promise<RunningServer> {
+  const member = new StartingMember(options);
+  try {
+    return await new MemberLoop(member).run();
+  } catch (error) {
+    await member.ports.close();
+    throw error;
+  } finally {
+    member.unwatchCertificates();
+  }
 }
 
-class JoiningMember {
-  readonly #options: JoinOptions;
-  readonly #autoJoin: AutoJoin;
-  readonly #origin: Origin;
-  readonly #ports: OpenPorts;
-  readonly #log: Logger;
-  readonly #orders: OrderedStart;
-  /** Its id is that of a founder. A member that joins gets its id from the cluster. */
-  readonly #server: NewServer;
-  /** The members of a cluster that has claimed this address (lifecycle/facts/callers.ts). */
-  #claimants: readonly string[] = [];
-  #role: Role = null;
-  #logged = { why: "it is looking for its cluster", atMs: -Infinity };
+class MemberLoop {
+  readonly #member: StartingMember;
+  readonly #options: MemberOptions;
+  readonly #observer: Observer;
+  readonly #actions: Actions;
+  readonly #log: RepeatingLog;
+  /** What this process has found out about its present files, and the directory does not show. */
+  #findings: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
+  #hasEtcdFiles: boolean;
+  #hasReviewedFlags = false;
 
-  constructor(options: JoinOptions, origin: Origin, ports: OpenPorts) {
-    const { system, stateDirectory, listening } = options;
+  constructor(member: StartingMember) {
+    const { options } = member;
+    this.#member = member;
     this.#options = options;
-    this.#autoJoin = defined(options.autoJoin, "the member has --auto-join");
-    this.#origin = origin;
-    this.#ports = ports;
-    this.#log = system.createLogger("server");
-    const id = this.#autoJoin.peers.ordinalOf(this.#autoJoin.self.address) ?? 0;
-    const process = newProcess({ ...options, id, creation: null }, () => {}, ports);
-    this.#server = { ...process, ...listening, fs: system.fileSystem(), stateDirectory, id };
-    this.#orders = new OrderedStart({
-      server: this.#server,
-      autoJoin: this.#autoJoin,
-      origin,
-      log: this.#log,
-      stop: options.stop,
-      beginChange: () => this.#answerAs(null),
-      beginFiles: () => this.#beginFiles(),
-    });
+    this.#observer = new Observer(options, member.process(), member.callers);
+    this.#actions = new Actions(member);
+    this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
+    this.#hasEtcdFiles = options.conversion !== null;
   }
 
-  async start(): Promise<RunningServer> {
-    const { stop, system } = this.#options;
-    while (!stop.aborted) {
-      const outcome = await this.#round().catch(expectedError);
-      if (outcome instanceof NeedsRebuildError) throw outcome;
-      if (outcome === null) continue;
-      if (!(outcome instanceof RaftKvError)) return outcome;
-      if (outcome instanceof ClaimedError)
-        this.#claimants = outcome.claim.members.map((each) => each.address);
-      if (stop.aborted) break;
-      const isEmpty = (await ownFiles(this.#server).catch(expectedError)) === null;
-      const mayHaveData = this.#orders.holdsData || outcome.code === "io" || outcome.code === "diskFull";
-      const withFiles = mayHaveData ? "unreadable" : "stopped";
-      await this.#answerAs(isEmpty ? "waiting" : withFiles);
-      this.#report(withoutAdvice(outcome.message));
-      await pause(system.clock, RETRY_MS);
+  async run(): Promise<RunningServer> {
+    while (!this.#options.stop.aborted) {
+      let decision: Decision | null = null;
+      try {
+        decision = await this.#decide();
+        const running = this.#options.stop.aborted ? null : await this.#take(decision);
+        if (running !== null) return running;
+      } catch (error) {
+        await this.#afterFailure(expectedError(error), decision);
+      }
     }
-    throw new RaftKvError("unavailable", "stopped before the member had joined");
+    throw new RaftKvError("unavailable", "stopped before the member had started");
   }
 
-  /** Takes one step. Resolves to null if the next one can follow at once, and rejects with the reason to wait. */
-  async #round(): Promise<RunningServer | null> {
-    await finishPuttingAway(this.#server);
-    const own = await ownFiles(this.#server);
-    if (own === null) await this.#answerAs("waiting");
-    const seen = await this.#remember(await this.#observe(own));
-    const step = chooseJoin(seen);
-    if (this.#options.stop.aborted) return null;
-    if (await this.#orders.heed(seen, step, this.#failedStart?.error ?? null)) {
-      this.#failedStart = null;
-      return null;
+  async #decide(): Promise<Decision> {
+    if (this.#hasEtcdFiles) return this.#observer.decide({ kind: "etcd" });
+    const local = await this.#readLocal();
+    const { intent } = this.#options;
+    if (local.kind === "files" && !this.#hasReviewedFlags) {
+      await recallAddresses(this.#member.process(local.id));
+      if (intent.kind === "manual") await reviewFlags(this.#member.server(local.id), intent, local);
     }
-    if (step.kind === "resume") return this.#resume(step.own);
-    await this.#take(step, seen);
+    this.#hasReviewedFlags = true;
+    // Other members may be deciding at the same time, and need this one's answer.
+    if (intent.kind === "automatic" && local.kind === "empty") await this.#answerAs({ kind: "empty" });
+    return this.#observer.decide(local);
+  }
+
+  async #readLocal(): Promise<NoFiles | OwnFiles> {
+    const { intent } = this.#options;
+    const place = this.#member.server();
+    if (intent.kind === "automatic") await finishPuttingAway(place);
+    const local = await readLocal(place, intent);
+    return local.kind === "files" ? { ...local, ...this.#findings } : local;
+  }
+
+  /** Resolves to null unless the member serves. */
+  async #take({ step, facts }: Decision): Promise<RunningServer | null> {
+    assert(step.kind !== "survey", "the observer takes the surveys");
+    await this.#actions.dropUnorderedBackup(facts);
+    if (step.kind === "serve") return this.#serve(filesOf(facts), step, facts);
+    if (step.kind === "wait") await this.#wait(step, facts);
+    else if (step.kind === "examine") await this.#examine(filesOf(facts));
+    else if (step.kind === "bootstrap") await this.#bootstrap(step, facts);
+    else await this.#act(step, facts);
     return null;
   }
 
-  async #observe(own: Mark | null): Promise<Observation> {
-    const { authenticator, system } = this.#server;
-    const observer = { autoJoin: this.#autoJoin, authenticator, clock: system.clock };
-    const seen = await observe(observer, own, this.#claimants);
-    return { ...seen, isFounder: seen.isFounder && this.#claimants.length === 0 };
-  }
-
-  /** Saves that the files were removed or replaced, because the witness may be down at the next start. */
-  async #remember(seen: Observation): Promise<Observation> {
-    if (seen.own === null) return seen;
-    const own = { ...seen.own, standing: standingOf(seen.own, seen) };
-    if (own.standing !== seen.own.standing) await markFiles(this.#server, own).catch(nullIfExpected);
-    return { ...seen, own };
-  }
-
-  async #take(step: Exclude<JoinStep, { kind: "resume" }>, seen: Observation): Promise<void> {
-    const { stateDirectory } = this.#options;
-    switch (step.kind) {
-      case "wait":
-        throw new RaftKvError("unavailable", waitingText(step.obstacle, seen, stateDirectory));
-      case "putAway": {
-        const directory = await putAway(this.#server, step.own);
-        this.#failedStart = null;
-        return this.#log.warn("this member has set its files aside, and joins anew", {
-          ...step.own,
-          directory,
-        });
-      }
-      case "found":
-        return this.#found();
-      case "record": {
-        const platform = defined(this.#autoJoin.platform, "only a platform has a record");
-        await recordCluster(this.#server, platform, defined(seen.view, "it has answered"), step.own);
-        return this.#log.info("recorded the new cluster", { clusterId: step.own.clusterId });
-      }
-      case "bootstrap":
-        return this.#bootstrap(seen);
-      case "apply":
-        return this.#apply(step.clusterId, step.leader);
-      case "rejoin":
-        return this.#rejoin(step.cluster, step.member);
-      default:
-        return unreachable(step);
+  async #act(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+    await this.#actions.take(step, facts);
+    if (step.kind === "convert") this.#hasEtcdFiles = false;
+    // A full disk may not have taken the mark.
+    if (step.kind === "giveUp") this.#findings = { standing: step.standing };
+    else if (step.kind !== "refuseOrder") {
+      this.#findings = {};
+      this.#failedStart = null;
     }
   }
 
-  async #resume(own: Mark): Promise<RunningServer | null> {
+  async #examine(local: OwnFiles): Promise<void> {
+    this.#findings = { ...this.#findings, log: await examineLog(this.#member.server(), local) };
+  }
+
+  async #wait(step: WaitStep, facts: Facts): Promise<void> {
+    const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
+    const isShort = step.obstacle === "listening" || step.obstacle === "searching";
+    await this.#answerAs(presenceWhileWaiting(facts, step), why);
+    if (!isShort) this.#log.warn(`this member waits: ${why}`);
+    await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);
+  }
+
+  async #answerAs(presence: Presence, why?: string): Promise<void> {
+    await this.#member.answerAs(presence, this.#actions.handlers(), why);
+    this.#observer.beginWaiting();
+  }
+
+  /** A cluster that calls meanwhile keeps the new one from being created, until that has been decided again. */
+  async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
+    const { callers } = this.#member;
+    let weighedCalls = callers.count;
+    const isStillChosen = async (): Promise<boolean> => {
+      const { count } = callers;
+      if (!heedsClaims(facts.intent)) return true;
+      if ((await this.#observer.decide(facts.local)).step.kind !== "bootstrap") return false;
+      weighedCalls = count;
+      return true;
+    };
+    await this.#whileChosen(isStillChosen, (stop) =>
+      this.#actions.bootstrap(step, stop, () => callers.count !== weighedCalls),
+    );
+  }
+
+  async #serve(local: OwnFiles, step: ServeStep, facts: Facts): Promise<RunningServer | null> {
     const { clock } = this.#options.system;
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
       if (clock.nowMs() < atMs + RESTART_MS) throw error;
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
-    await this.#answerAs(null);
-    const restores = this.#server.journal?.events.filter(({ kind }) => kind === "restored");
-    return this.#whileChosen("resume", own, (stop) =>
-      startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports, restores).catch(
-        (error: unknown) => {
-          if (stop.aborted && !(error instanceof NeedsRebuildError)) return nullIfExpected(error);
-          this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };
-          throw error;
-        },
-      ),
+    if (step.advice !== null) this.#log.warn(noEffectText(step.advice, facts));
+    this.#member.beginChange();
+    const process = this.#member.process(local.id);
+    try {
+      const files = await this.#openFiles(process, local);
+      this.#findings = {};
+      return files && (await startServer(process, files, (parts) => new ServingLoop(process, local, parts)));
+    } catch (cause) {
+      const error = expectedError(cause);
+      this.#failedStart = { error, atMs: clock.nowMs() };
+      this.#findings = error.code === "corruption" ? { condition: "beyondRepair" } : {};
+      this.#member.forgetProcess();
+      throw error;
+    }
+  }
+
+  /** Resolves to null if a repair waits for other members, and the table has another step by now. */
+  #openFiles(process: ServerProcess, local: OwnFiles): Promise<MemberFiles | null> {
+    let repairing: OwnFiles | null = null;
+    const isStillChosen = async (): Promise<boolean> => {
+      if (repairing === null || this.#options.intent.kind === "manual") return true;
+      const { step, facts } = await this.#observer.decide(repairing);
+      if (step.kind === "serve" && step.advice !== null) this.#log.warn(leaderlessText(step.advice, facts));
+      if (step.kind !== "examine") return step.kind === "serve";
+      const log = await examineLog(this.#member.server(), repairing).catch(nullIfExpected);
+      repairing = { ...repairing, log: log ?? "unread" };
+      return true;
+    };
+    const onWaiting = (): void => {
+      repairing ??= { ...local, log: "unread", phase: "repairing" };
+    };
+    return this.#whileChosen(isStillChosen, (stop) =>
+      openFiles({ ...process, options: { ...process.options, stop } }, local.condition, onWaiting),
     );
   }
 
-  /** Runs a step that may wait for other members without end, and aborts it when the table has had another one twice in a row. */
+  /** Runs a step that may wait for other members without end. Resolves to null if the table has had another one twice in a row. */
   async #whileChosen<T>(
-    kind: JoinStep["kind"],
-    own: Mark | null,
+    isStillChosen: () => Promise<boolean>,
     run: (stop: AbortSignal) => Promise<T>,
-  ): Promise<T> {
+  ): Promise<T | null> {
     const outdated = new AbortController();
     const ended = new AbortController();
     const watch = async (): Promise<void> => {
-      for (let others = 0; others < 2;) {
-        await pause(this.#options.system.clock, 2 * RETRY_MS);
+      for (let others = 0; others < 2; others = (await isStillChosen()) ? 0 : others + 1) {
+        await pause(this.#options.system.clock, RECONSIDER_MS);
         if (ended.signal.aborted) return;
-        const seen = await this.#observe(own);
-        others = chooseJoin(seen).kind === kind && !this.#orders.hasNewOrder(seen) ? 0 : others + 1;
       }
-      if (!ended.signal.aborted) outdated.abort();
+      outdated.abort();
     };
     void watch();
-    return run(AbortSignal.any([this.#options.stop, outdated.signal])).finally(() => ended.abort());
-  }
-
-  async #found(): Promise<void> {
-    const { backupPath: path, archive, bump } = this.#origin;
-    await this.#beginFiles();
-    if (path === null) return foundAlone(this.#server, this.#autoJoin.self, null);
-    await using backup = await openBackup(this.#server, archive ?? path, bump, this.#options.stop);
-    await foundAlone(this.#server, this.#autoJoin.self, null, (identity) =>
-      restoredBeginning(backup, identity),
-    );
-    logRestored(this.#server, path, backup, bump);
-  }
-
-  async #bootstrap({ wanted, address: own }: Observation): Promise<void> {
-    const members = wanted.map(({ address }, id) => ({ id, address, voter: true }));
-    const server = { ...this.#server, id: members.findIndex(({ address }) => address === own) };
-    const cluster = { members, origin: this.#orders.origin, sharedFlags: "flags" };
-    await this.#beginFiles();
-    await this.#whileChosen("bootstrap", null, (stop) => bootstrap(server, cluster, stop));
-  }
-
-  async #apply(clusterId: string, leader: string): Promise<void> {
-    const { name, url: peerUrl } = this.#autoJoin.self;
-    await checkDisk(this.#server);
-    await fetchSecret(this.#server, leader);
-    const request = { clusterId, name, peerUrl };
     try {
-      await callOnce(this.#server.authenticator.asServer, leader, "Admit", request, ADMIT_TIMEOUT_MS);
+      return await run(AbortSignal.any([this.#options.stop, outdated.signal]));
     } catch (error) {
-      const { code, message } = expectedError(error);
-      throw new RaftKvError(
-        code,
-        `the leader, which needs --auto-join too, has not added this member: ${message}`,
-      );
+      if (outdated.signal.aborted) return nullIfExpected(error);
+      throw error;
+    } finally {
+      ended.abort();
     }
-    this.#log.info("the leader has added this member as a learner", { clusterId });
   }
 
-  async #rejoin({ clusterId, members }: SeenCluster, { id, voter }: Member): Promise<void> {
-    if (voter) this.#log.warn("this member has no data, and will rejoin its cluster", { id });
-    if (this.#origin.backupPath !== null)
-      this.#log.warn("nothing was restored: with --auto-join, the data comes from the running cluster");
-    await this.#beginFiles();
-    await markFiles(this.#server, { clusterId, id, standing: voter ? "member" : "new" });
-    await rejoin({ ...this.#server, id }, { clusterId, members: members.filter((member) => member.voter) });
-  }
-
-  async #beginFiles(): Promise<void> {
-    const { fs, stateDirectory } = this.#server;
-    await this.#answerAs(null);
-    // The next files may have another id than those whose creation was interrupted.
-    if ((await listServers(fs, stateDirectory)).length > 0)
-      await putAway(this.#server, await ownFiles(this.#server));
-    await checkDisk(this.#server);
-    if (this.#options.hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
-  }
-
-  /** Rejects with RaftKvError "io" if a port cannot be opened. */
-  async #answerAs(role: Role): Promise<void> {
-    if (role === this.#role) return;
-    const status = {
-      id: this.#server.id,
-      waitingAt: this.#autoJoin.self.address,
-      supportedVersion: SUPPORTED_VERSION,
-    };
-    const handlers =
-      role === null || role === "unreadable"
-        ? {}
-        : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
-    await serveWaiting(this.#server, this.#ports, handlers, () =>
-      role === null ? "is starting" : `waits: ${this.#logged.why}`,
+  /** Resolves when the next round is due. `decision` is null if the directory could not be read. */
+  async #afterFailure(error: RaftKvError, decision: Decision | null): Promise<void> {
+    const { intent, stop, system } = this.#options;
+    if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;
+    const isAboutFiles =
+      intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
+    const mayRetry = intent.kind === "automatic" || (await this.#mayRejoinLater(intent, error, decision));
+    const advised = isAboutFiles ? await withNextStep(this.#member.process(), error) : error.message;
+    if (!mayRetry) throw Object.assign(error, { message: advised });
+    const local = await this.#readLocal().catch(nullIfExpected);
+    const why = withoutAdvice(advised);
+    await this.#answerAs(
+      decision && local ? presenceWhileWaiting({ ...decision.facts, local }, null) : UNTOLD,
+      why,
     );
-    this.#role = role;
+    this.#log.warn(intent.kind === "manual" ? `waiting to rejoin: ${why}` : `this member waits: ${why}`);
+    await pause(system.clock, RETRY_MS);
   }
 
-  #report(why: string): void {
-    const atMs = this.#options.system.clock.nowMs();
-    if (why === this.#logged.why && atMs < this.#logged.atMs + REPEAT_LOG_MS) return;
-    this.#logged = { why, atMs };
-    this.#log.warn(`this member waits: ${why}`);
+  /** Resolves to whether a cluster knows the member, and may take it back later. It may have begun to respond only after the decision. */
+  async #mayRejoinLater(intent: ManualIntent, error: RaftKvError, failed: Decision | null): Promise<boolean> {
+    if (
+      !intent.rejoinsIfListed ||
+      error.code !== "failedPrecondition" ||
+      failed?.facts.local.kind !== "empty"
+    )
+      return false;
+    if (failed.step.kind === "join") return true;
+    if (failed.step.kind === "rejoin") return failed.step.members.length >= MIN_VOTERS;
+    return (await this.#decide()).step.kind !== failed.step.kind;
   }
 }

@@ -18,11 +18,11 @@ import { LeftBehindError, NoFilesError } from "../../engine/storage/refusal.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { statusesAt } from "../../net/probe.ts";
 import type { ServerProcess } from "../options.ts";
 import { PeerHint } from "../peer-hint.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { formatAddress } from "../../base/config/peers.ts";
+import { type Surveyor, takeSurvey } from "./facts/survey.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const NO_ANSWER =
@@ -30,25 +30,18 @@ const NO_ANSWER =
 
 /** Resolves to the cluster that runs at `contacts`, without member `id`; to null if none answers. */
 export async function askSituation(
-  dialer: Dialer,
+  surveyor: Surveyor,
   contacts: readonly string[],
   id: MemberId,
 ): Promise<Situation | null> {
-  const asked = await statusesAt(dialer, contacts, STATUS_TIMEOUT_MS);
-  const created = asked.filter(({ clusterId }) => clusterId !== "");
+  const query = { contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
+  const answers = await takeSurvey(surveyor, { ...query, asks: "status" });
+  const created = answers.flatMap(({ status }) => (status?.clusterId ? status : []));
   const [latest] = (ofMeantCluster(created, contacts) ?? created)
     .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (latest === undefined) return null;
-  const further = latest.members.filter((each) => each.id !== id && !contacts.includes(each.address));
-  const statuses = [
-    ...asked,
-    ...(await statusesAt(
-      dialer,
-      further.map(({ address }) => address),
-      STATUS_TIMEOUT_MS,
-    )),
-  ].filter((status) => status.id !== id && status.clusterId === latest.clusterId);
+  const statuses = created.filter((status) => status.id !== id && status.clusterId === latest.clusterId);
   const members = latest.members.map(({ id: each, address, voter }) => {
     const server = statuses.find((status) => status.id === each) ?? null;
     return {
@@ -63,7 +56,7 @@ export async function askSituation(
     };
   });
   const running = members.filter(({ reachable }) => reachable).map(({ address }) => address);
-  return { members: withNames(members), flags: flagsFor(running.join(), dialer) };
+  return { members: withNames(members), flags: flagsFor(running.join(), surveyor.authenticator.dialer) };
 }
 
 /** A command on the machine of this member can use its certificate. */
@@ -85,16 +78,14 @@ export function noFilesAdvice(situation: Situation | null, id: MemberId): string
     : `Check the data directory and its mount. If its files are lost, ${replacement}`;
 }
 
-/** Adds the next step to the message of the error that ends a member, and rejects with it. `known` are members that it has had. */
-export async function rejectWithNextStep(
+/** Resolves to the message of the error that keeps a member from serving, with the next step. `known` are members that it has had. */
+export async function withNextStep(
   server: ServerProcess,
-  error: unknown,
+  error: Error,
   known: Configuration = [],
-): Promise<never> {
+): Promise<string> {
   const step = await nextStep(server, error, known).catch(nullIfExpected);
-  // Callers decide by the class of the error, so it is not wrapped.
-  if (step !== null && error instanceof Error) error.message = `${error.message.replace(/\.$/, "")}. ${step}`;
-  throw error;
+  return step === null ? error.message : `${error.message.replace(/\.$/, "")}. ${step}`;
 }
 
 async function nextStep(server: ServerProcess, error: unknown, known: Configuration): Promise<string | null> {
@@ -117,9 +108,12 @@ async function nextStep(server: ServerProcess, error: unknown, known: Configurat
 }
 
 /** Returns whether neither its flags nor a frontend's record tie the server to a cluster. */
-function mayBeNew({ options: { creation, forced, stateDirectory }, system }: ServerProcess): boolean {
+function mayBeNew({ options: { intent, stateDirectory }, system }: ServerProcess): boolean {
   return (
-    creation === null && forced === null && !system.fileSystem().exists(`${stateDirectory}/cluster.json`)
+    intent.kind === "manual" &&
+    intent.creation === null &&
+    intent.force === null &&
+    !system.fileSystem().exists(`${stateDirectory}/cluster.json`)
   );
 }
 
@@ -148,11 +142,7 @@ async function situationOf(server: ServerProcess, known: Configuration): Promise
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
     .map((member) => server.addresses.reached(member));
-  const situation = await askSituation(
-    server.authenticator.dialer,
-    [...new Set([...contacts, ...listed, ...hinted])],
-    id,
-  );
+  const situation = await askSituation(server, [...new Set([...contacts, ...listed, ...hinted])], id);
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
   // A frontend starts the members of this directory.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });

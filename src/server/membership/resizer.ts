@@ -1,26 +1,20 @@
-/**
- * What a running member with --auto-join does besides serving. As the leader, it keeps the record and resizes the cluster. It starts
- * again when its files may no longer run, so that auto-join.ts decides what becomes of them.
- */
+/** Brings a cluster with --auto-join to its wanted size. The leader changes the members, and keeps the record. Each member gates its clients. */
 import { reserveId } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import { MIN_VOTERS } from "../../client/health/advice.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { probeAll } from "../../net/probe.ts";
-import type { MemberFiles } from "../files.ts";
 import type { ServerProcess } from "../options.ts";
-import { standingOf } from "../lifecycle/model/decide.ts";
-import { markFiles, markOf, type Mark, type Place } from "../lifecycle/facts/own-files.ts";
+import { markFiles, type Place } from "../lifecycle/facts/own-files.ts";
 import type { AutoJoin, PlatformView } from "../lifecycle/model/platform.ts";
-import { OrderWatch } from "./recovery/order-watch.ts";
 import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type WantedSize } from "./resizing.ts";
-import { askPeers, firstPeers, readInTime, type Observer, type SeenCluster } from "../lifecycle/facts/survey.ts";
+import { readInTime } from "../lifecycle/facts/observer.ts";
+import type { Mark, OwnFiles, Survey } from "../lifecycle/model/facts.ts";
 
-const POLL_MS = 2000;
+/** Each round calls the platform. */
+const PLATFORM_POLL_MS = 2000;
 /** While the member joins or leaves. */
 const BUSY_POLL_MS = 500;
 const STATUS_TIMEOUT_MS = 1000;
@@ -31,9 +25,6 @@ const DRAIN_MS = 3000;
 /** Under load, a learner is always a little behind. The core checks its pace before the promotion (M5). */
 const LAG_ENTRIES = 4096;
 
-/** Only the record tells a lone voter from an old copy whose peers are silent. But a single member must start without its platform, too. */
-const RECORD_PATIENCE_MS = 20_000;
-
 const ADVICE_MS = 20_000;
 
 const TOO_FEW_VOTERS =
@@ -42,14 +33,14 @@ const TOO_FEW_VOTERS =
 const NEW = "this member serves when it has joined, and a new cluster when it has its voters";
 const LEAVING = "this member is leaving its cluster";
 
-export class ServingMember {
+export class Resizer {
   readonly #server: ServerProcess;
-  readonly #observer: Observer;
+  readonly #autoJoin: AutoJoin;
+  readonly #clock: Clock;
   readonly #place: Place;
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
-  readonly #orders: OrderWatch;
   #own: Mark;
   /** Each opens the gate for clients; null: it is not closed for that reason. */
   #endNew: (() => void) | null = null;
@@ -59,107 +50,50 @@ export class ServingMember {
   #isPlatformDown = false;
   #adviseAtMs: number | null = null;
 
-  constructor(server: ServerProcess, autoJoin: AutoJoin, files: MemberFiles, node: Node, members: Members) {
-    const { authenticator, system, options } = server;
+  /** Closes the gate of a new member. */
+  constructor(
+    server: ServerProcess,
+    autoJoin: AutoJoin,
+    place: Place,
+    own: OwnFiles,
+    node: Node,
+    members: Members,
+  ) {
     this.#server = server;
-    this.#observer = { autoJoin, authenticator, clock: system.clock };
-    this.#place = { fs: files.fs, stateDirectory: options.stateDirectory };
+    this.#autoJoin = autoJoin;
+    this.#clock = server.system.clock;
+    this.#place = place;
     this.#node = node;
     this.#members = members;
-    this.#orders = new OrderWatch(server, this.#observer, this.#place, node);
-    this.#formerClusters = files.identity.formerClusters ?? [];
-    this.#own = { clusterId: files.identity.clusterId, id: options.id, standing: "member" };
+    this.#formerClusters = own.formerClusters;
+    this.#own = own;
+    if (own.standing === "new") this.#endNew = server.gate.close(NEW);
+    server.gate.servesAsLearner = autoJoin.platform !== null;
   }
 
-  /** Closes the gate of a new member. Call it before the node starts. Rejects with NeedsRebuildError if it must not. */
-  async prepare(): Promise<void> {
-    const { gate } = this.#server;
-    this.#own = await markOf(this.#place, this.#own.clusterId, this.#own.id);
-    if (this.#own.standing === "new") this.#endNew = gate.close(NEW);
-    gate.servesAsLearner = this.#observer.autoJoin.platform !== null;
-    if (await this.#isOutdated(await this.#awaitView(), MIN_VOTERS))
-      throw new NeedsRebuildError(
-        new RaftKvError("failedPrecondition", await this.retire("outdated")),
-        "starting again to rejoin",
-      );
+  /** How often `update` is to be called; null: it does not matter. */
+  get pollMs(): number | null {
+    if (this.#own.standing === "new" || this.#endLeaving !== null) return BUSY_POLL_MS;
+    return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
   }
 
-  /** Resolves to null at once, unless this member would lead alone on a platform. */
-  async #awaitView(): Promise<PlatformView | null> {
-    const { autoJoin, clock } = this.#observer;
-    if (autoJoin.platform === null || !this.#isAlone()) return null;
-    for (
-      const endMs = clock.nowMs() + RECORD_PATIENCE_MS;
-      clock.nowMs() < endMs;
-      await pause(clock, BUSY_POLL_MS)
-    ) {
-      const view = await this.#readView();
-      if (view !== null) return view;
-      if (this.#server.options.stop.aborted)
-        throw new RaftKvError("unavailable", "stopped before the record was read");
+  /** Rejects with RaftKvError. */
+  async update({ view, failure }: Pick<Survey, "view" | "failure">): Promise<void> {
+    this.#noteSize(view, failure);
+    if (this.#node.status().role === "leader") {
+      if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
+      if (this.#grownAt(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
+      while (await this.#resize());
     }
-    this.#server.log.warn(
-      "the only voter starts without the record, which would show if its files are an old copy",
-    );
-    return null;
-  }
-
-  #isAlone(): boolean {
-    const { abstains, configuration } = this.#node.status();
-    const voters = configuration.filter(({ voter }) => voter);
-    return !abstains && voters.length === 1 && voters[0]?.id === this.#own.id;
-  }
-
-  /**
-   * Resolves to whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters at a
-   * peer prove nothing: a leader sends that entry before its own disk has it.
-   */
-  async #isOutdated(view: PlatformView | null, size: number): Promise<boolean> {
-    if (!this.#isAlone()) return false;
-    if (this.#grownAt(view) > this.#node.status().configurationIndex) return true;
-    const { statuses } = await askPeers(this.#observer, null, this.#contacts(size));
-    const { configurationIndex } = this.#node.status();
-    return (
-      this.#isAlone() &&
-      statuses.some(
-        (other) =>
-          other.clusterId === this.#own.clusterId &&
-          other.configurationIndex > configurationIndex &&
-          votersOf(other.members).length >= MIN_VOTERS,
-      )
-    );
-  }
-
-  /** Resolves to why the process must start again, or to null when `stop` is aborted. */
-  async run(stop: AbortSignal): Promise<string | null> {
-    while (!stop.aborted) {
-      const why = await this.#round().catch(nullIfExpected);
-      if (why !== null && !stop.aborted) return why;
-      const isBusy = this.#own.standing === "new" || this.#endLeaving !== null;
-      await pause(this.#observer.clock, isBusy ? BUSY_POLL_MS : POLL_MS);
-    }
-    return null;
-  }
-
-  /** Refuses clients for good, and keeps the files from running again. Resolves to the reason. */
-  async retire(standing: "removed" | "replaced" | "outdated"): Promise<string> {
-    const why = {
-      removed: "this member has been removed from its cluster",
-      replaced: `cluster ${this.#own.clusterId} has been replaced`,
-      outdated: "the files of this member are a copy from the time when it was the only voter",
-    }[standing];
-    this.#server.gate.close(why);
-    this.#own = { ...this.#own, standing };
-    await markFiles(this.#place, this.#own).catch(nullIfExpected);
-    return why;
+    await this.#updateGate(this.#sizeOf(view));
   }
 
   /**
    * Resolves when the member may stop after SIGTERM. One that the size leaves out goes on voting until the cluster has shrunk, because
    * the removals may need it for their majority. `drain` sends its clients to other members.
    */
-  async stayForRemoval(drain: () => Promise<void>): Promise<void> {
-    const { clock } = this.#observer;
+  async stayForRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
+    const clock = this.#clock;
     const { log, gate } = this.#server;
     const endMs = clock.nowMs() + STAY_MS;
     await this.#readView();
@@ -168,75 +102,48 @@ export class ServingMember {
     await drain();
     this.#endLeaving ??= gate.close(LEAVING);
     for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
-      if (this.#own.standing === "removed" || !this.#isNeeded()) return;
+      if (isRemoved() || !this.#isNeeded()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
   #isNeeded(): boolean {
     const size = this.#size?.wanted ?? null;
-    const { peers, self } = this.#observer.autoJoin;
+    const { peers, self } = this.#autoJoin;
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isUnwanted({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
     return configurationIndex > commitIndex || this.#listed().some((member) => isSurplus(member, size));
   }
 
-  /** Resolves to why the process must start again; null if it need not. */
-  async #round(): Promise<string | null> {
-    const view = await this.#readView();
-    const clusters = this.#node.status().leaderId === null ? await this.#askOthers(view) : [];
-    const standing = standingOf(this.#own, { view, clusters });
-    if (standing === "removed" || standing === "replaced") return this.retire(standing);
-    if (view?.record && view.record.clusterId !== this.#own.clusterId)
-      return `the record names cluster ${view.record.clusterId}, not ${this.#own.clusterId}`;
-    if (await this.#isOutdated(view, view?.wantedSize ?? 0)) return this.retire("outdated");
-    if (this.#node.status().role === "leader") {
-      if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
-      if (this.#grownAt(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
-      while (await this.#resize());
-    }
-    await this.#updateGate(this.#sizeOf(view));
-    return this.#orders.round(view, this.#own.clusterId);
-  }
-
-  async #askOthers(view: PlatformView | null): Promise<readonly SeenCluster[]> {
-    return (await askPeers(this.#observer, this.#own, this.#contacts(view?.wantedSize ?? 0))).clusters;
-  }
-
-  /** The members that old files list may all be gone, so the first names of the pattern are asked, too. */
-  #contacts(size: number): readonly string[] {
-    return [...this.#members.list(), ...firstPeers(this.#observer.autoJoin, size)].map(
-      ({ address }) => address,
-    );
-  }
-
   /** Resolves to null if there is no platform, or it does not answer. */
   async #readView(): Promise<PlatformView | null> {
-    const { autoJoin, clock } = this.#observer;
-    const answer = autoJoin.platform && (await readInTime(autoJoin.platform, clock).catch(expectedError));
+    const { platform } = this.#autoJoin;
+    const answer = platform && (await readInTime(platform, this.#clock).catch(expectedError));
     const view = answer instanceof RaftKvError ? null : answer;
-    const wanted = this.#sizeOf(view);
-    if (answer instanceof RaftKvError && !this.#isPlatformDown)
-      this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
-        reason: answer.message,
-      });
-    this.#isPlatformDown = wanted === null;
-    if (wanted === null || wanted === this.#size?.wanted) return view;
-    this.#size = { wanted, sinceMs: clock.nowMs() };
-    if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
-      this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
+    this.#noteSize(view, answer instanceof RaftKvError ? answer.message : "");
     return view;
   }
 
+  #noteSize(view: PlatformView | null, reason: string): void {
+    const wanted = this.#sizeOf(view);
+    if (wanted === null && !this.#isPlatformDown)
+      this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", { reason });
+    this.#isPlatformDown = wanted === null;
+    if (wanted === null || wanted === this.#size?.wanted) return;
+    this.#size = { wanted, sinceMs: this.#clock.nowMs() };
+    if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
+      this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
+  }
+
   #sizeOf(view: PlatformView | null): WantedSize {
-    return this.#observer.autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
+    return this.#autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
   }
 
   /** Only a majority shows that these files are the cluster, and not a volume that was left behind. */
   async #restoreRecord(): Promise<void> {
     const { clusterId } = this.#own;
     if ((await this.#node.read()).kind !== "ready") return;
-    if (await this.#observer.autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
+    if (await this.#autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
       this.#server.log.info("recorded the running cluster", { clusterId });
   }
 
@@ -249,7 +156,7 @@ export class ServingMember {
    * the first has that entry, so the record never stops a true lone voter.
    */
   async #recordGrowth(view: PlatformView | null): Promise<boolean> {
-    const { platform } = this.#observer.autoJoin;
+    const { platform } = this.#autoJoin;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
     if (platform === null || this.#grownAt(view) >= grownAt) return true;
     if (view?.record?.clusterId !== this.#own.clusterId) return false;
@@ -275,7 +182,7 @@ export class ServingMember {
   }
 
   #adviseOnVoters(): void {
-    const nowMs = this.#observer.clock.nowMs();
+    const nowMs = this.#clock.nowMs();
     this.#adviseAtMs ??= nowMs + ADVICE_MS;
     if (nowMs < this.#adviseAtMs || this.#node.status().role !== "leader") return;
     this.#adviseAtMs = nowMs + ADVICE_MS;
@@ -305,7 +212,7 @@ export class ServingMember {
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
-    const isDraining = this.#observer.clock.nowMs() < (this.#size?.sinceMs ?? 0) + DRAIN_MS;
+    const isDraining = this.#clock.nowMs() < (this.#size?.sinceMs ?? 0) + DRAIN_MS;
     if (change.kind === "remove" && isDraining) return false;
     if (change.kind === "remove") reserveId({ node: this.#node }, change.id);
     const outcome = await (change.kind === "transfer"
@@ -318,7 +225,7 @@ export class ServingMember {
 
   /** Returns the members in the order of the configuration, as if all had caught up. */
   #listed(): readonly SizedMember[] {
-    const { peers, platform } = this.#observer.autoJoin;
+    const { peers, platform } = this.#autoJoin;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
       return { id, ordinal, voter, isSelfJoined: isSelfJoined || ordinal !== null, isCaughtUp: true };
@@ -328,14 +235,15 @@ export class ServingMember {
 
 /** Resolves to why the leader of a cluster adds no member at `address`; null if it does. Rejects if the platform does not answer. */
 export async function whyUnwanted(
-  { options: { autoJoin }, system }: ServerProcess,
+  { options: { intent }, system }: ServerProcess,
   clusterId: string,
   address: string,
 ): Promise<string | null> {
-  if (autoJoin === null) return 'it runs without --auto-join: add the member with "etcdctl member add"';
-  if (autoJoin.platform === null) return null;
-  const { wantedSize, record } = await readInTime(autoJoin.platform, system.clock);
+  if (intent.kind === "manual")
+    return 'it runs without --auto-join: add the member with "etcdctl member add"';
+  if (intent.platform === null) return null;
+  const { wantedSize, record } = await readInTime(intent.platform, system.clock);
   if (record?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
-  const isWanted = (autoJoin.peers.ordinalOf(address) ?? Infinity) < wantedSize;
+  const isWanted = (intent.peers.ordinalOf(address) ?? Infinity) < wantedSize;
   return isWanted ? null : `${address} is not among the ${wantedSize} wanted members`;
 }

@@ -1,8 +1,8 @@
 /** What `raftkv check` must know of a member's recent past, although the member works now (client/health/incidents.ts). */
 import type { Journal } from "../../api/journal/journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { ClaimArgs, Vitals } from "../../net/wire/wire.ts";
 import type { System } from "../system.ts";
+import type { ClaimArgs, Vitals } from "../../../proto/raft.ts";
 
 const DAY_MS = 86_400_000;
 /** A running cluster repeats its claim every five seconds. */
@@ -18,6 +18,9 @@ type UndoneCause = keyof typeof UNDONE_TEXTS;
 export class Incidents {
   /** See Vitals. null: the member has no --auto-join. */
   recoveryAdvice: string | null = null;
+  /** See Vitals. "": there is none. */
+  refusedOrder = "";
+  forceMark = "";
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
   /** Times of day, since the last clean stop. */
@@ -59,6 +62,8 @@ export class Incidents {
     const { atMs: claimedMs, ...claim } = this.#claim ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
+      ...(this.refusedOrder !== "" && { refusedOrder: this.refusedOrder }),
+      ...(this.forceMark !== "" && { forceMark: this.forceMark }),
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),

@@ -7,7 +7,6 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
 import { callOnce, probeAll } from "../../net/probe.ts";
-import type { JournalEvent } from "../../net/wire/wire.ts";
 import { changeEvent, memberChange } from "./changes.ts";
 import { ConditionRecorder, LOOK_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
@@ -21,6 +20,7 @@ import { describeError } from "../../base/errors.ts";
 import { standbyState } from "../../api/native/standby-service.ts";
 import { standbyEvents } from "./standby.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
+import type { JournalEvent } from "../../../proto/raft.ts";
 
 /** A member that ends waits at most this long for the others to take its last events. */
 const LAST_SHARE_MS = 200;
@@ -141,7 +141,7 @@ export class Recorder {
     const { journal, audit, options } = this.#server;
     // With --auto-join, a new learner gets its first files by a rejoin, and has lost nothing.
     const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
-    if (kind === "reincarnate" && options.autoJoin && isNew) return;
+    if (kind === "reincarnate" && options.intent.kind === "automatic" && isNew) return;
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });
     if (author !== null || this.#ledTerm() !== null)
       journal.record({ ...event, id: this.#idOf(entry), ...author });

@@ -4,18 +4,9 @@ import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import type { ServerOptions } from "../../server/options.ts";
-import { startAutoJoin } from "../../server/lifecycle/member-loop.ts";
+import type { ServerOptions, MemberOptions } from "../../server/options.ts";
 import type { AutoJoin } from "../../server/lifecycle/model/platform.ts";
-import type { OpenPorts } from "../../server/open-ports.ts";
-import { startServer, type RunningServer } from "../../server/server.ts";
-import { startOrRejoin } from "../../server/lifecycle/steps/auto-rejoin.ts";
-import {
-  findAddedMember,
-  findLostMember,
-  serverIn,
-  type LocatedMember,
-} from "../../server/lifecycle/steps/locating.ts";
+import type { RunningServer } from "../../server/server.ts";
 import { isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import { nameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
@@ -24,6 +15,8 @@ import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { Ledger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { PORT, simulatedOptions } from "../world/rpc/system.ts";
+import { startMember } from "../../server/lifecycle/member-loop.ts";
+import type { Creation, Intent } from "../../server/lifecycle/model/intent.ts";
 
 /** After an exit, and after a member has asked for its own restart. */
 const RESTART_US = 2_000_000;
@@ -109,7 +102,7 @@ export class Machine {
     this.hasStartedWithFiles = this.drive.volume.hasMember;
     this.#record("starts");
     const run = async (): Promise<void> => {
-      member.server = await startMember(this.#options(member), this.address, { ...this.flags });
+      member.server = await startMember(this.#options(member));
       await member.server.stopped;
     };
     run().then(
@@ -189,7 +182,7 @@ export class Machine {
       .catch(this.#network.environment.fail);
   }
 
-  #options({ clock, stopping }: MemberProcess): Options {
+  #options({ clock, stopping }: MemberProcess): MemberOptions {
     const { host, flags, drive } = this;
     const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PORT, isTls: false }]);
     const storage = {
@@ -209,10 +202,8 @@ export class Machine {
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),
       description: { name: host, clientUrls: [`http://${this.address}`] },
-      forced: flags.forceNewCluster ? { bump: 0 } : null,
-      autoJoin: flags.autoJoin?.(clock) ?? null,
+      intent: intentOf(flags, this.address, clock),
       secretPath: flags.secret ?? null,
-      autoRejoins: flags.autoRejoin,
       asksForRestore: Boolean(flags.restore),
       hasEtcdFlags: true,
       trustsClients: true,
@@ -226,34 +217,25 @@ export class Machine {
   }
 }
 
-type Options = Omit<ServerOptions, keyof LocatedMember>;
-
-/** Turns flags into calls of server/start/, as cli/commands/serve/etcd.ts does. */
-function startMember(options: Options, address: string, flags: Flags): Promise<RunningServer> {
-  const { system } = options;
+/** Translates flags as cli/commands/serve/etcd.ts does. */
+function intentOf(flags: Flags, address: string, clock: SimProcess): Intent {
   const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
-  if (options.autoJoin !== null) return startAutoJoin(options, origin);
-  const existing = (): Promise<number | null> => serverIn(system.fileSystem(), DATA_DIRECTORY);
-  const hasData = async (): Promise<boolean> => (await existing()) !== null;
-  const search = { ...options, clock: system.clock, own: [address], hasData };
-  const locate = async (): Promise<LocatedMember> => {
-    const found = await existing();
-    if (found !== null) return { id: found, creation: null };
-    if (flags.state !== "new") return (flags.state === "rejoin" ? findLostMember : findAddedMember)(search);
-    const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
-    return {
-      id: flags.initialCluster.indexOf(address),
-      creation: {
-        kind: "bootstrap",
-        members,
-        origin,
-        sharedFlags: "flags",
-      },
-    };
+  if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
+  const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
+  const id = Math.max(0, flags.initialCluster.indexOf(address));
+  const creations: Readonly<Record<Flags["state"], Creation>> = {
+    new: { kind: "bootstrap", id, members, origin, sharedFlags: "flags" },
+    existing: { kind: "added" },
+    rejoin: { kind: "lost" },
   };
-  const start = async (known: LocatedMember | null, ports?: OpenPorts): Promise<RunningServer> =>
-    startServer({ ...options, ...(known ?? (await locate())) }, ports);
-  return flags.autoRejoin ? startOrRejoin(search, start) : start(null);
+  return {
+    kind: "manual",
+    id: null,
+    addresses: [address],
+    creation: creations[flags.state],
+    rejoinsIfListed: flags.autoRejoin,
+    force: flags.forceNewCluster ? { bump: 0 } : null,
+  };
 }
 
 function configOf({ snapshot, history }: SimulationSettings): Config {

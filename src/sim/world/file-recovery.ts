@@ -154,12 +154,11 @@ export class FileRecovery {
       config: CONFIG,
       id,
       stateDirectory,
-      creation: null,
       via,
       contacts: via.filter((each) => each.id !== id).map(({ address }) => address),
       stop: new AbortController().signal,
     };
-    const started = newProcess(options, () => {});
+    const started = newProcess(options);
     return {
       ...started,
       ...options.listening,

@@ -2,7 +2,11 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import { startOrRejoin, type AutoRejoin, type KnownMember } from "../../../src/server/lifecycle/steps/auto-rejoin.ts";
+import {
+  startOrRejoin,
+  type AutoRejoin,
+  type KnownMember,
+} from "../../../src/server/lifecycle/steps/auto-rejoin.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember } from "./steps/fake-member.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";

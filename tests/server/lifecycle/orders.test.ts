@@ -175,7 +175,7 @@ longTest("B9: without a platform, flags that have met a leader are void, and the
     await loseOthers(it);
     const flags = await advised(it, /m2: .*"--replace-cluster (.*?)"/);
     it.clients.expectsNewCluster = true;
-    await restartWith(it, flags.replace(" --survivor ", ":force:"));
+    await restartWith(it, flags);
     await it.settle();
     const forced = await clusterOf(it);
     expect(forced).not.toBe(id);
@@ -224,8 +224,8 @@ longTest("B9: members that wait with their files do not take each other for empt
     late.isMasked = true;
     for (const pod of set.pods) pod.kill();
     await restartWith(it, `${id}:empty`);
-    await advised(it, /m0: .*(silence)/);
-    await advised(it, /m1: .*(silence)/);
+    await advised(it, /m0: .*(has no effect)/);
+    await advised(it, /m1: .*(has no effect)/);
     late.isMasked = false;
     late.start();
     await site.sleep(5000);
@@ -304,8 +304,8 @@ test("the command for a subchart has the path of its values", () => {
   const self = { name: "m0", address: "m0:2380", url: "http://m0:2380" };
   const peers = { founders: async () => [self], at: () => null, ordinalOf: () => null };
   const view = { wantedSize: 3, record: null, order: "", upgradeCommand: "helm", valuesPrefix: "kv." };
-  const setting = { autoJoin: { self, peers, platform: null, order: "" }, view, refused: "" };
-  expect(howToOrder(setting, { kind: "restore", clusterId: "a", term: null })).toBe(
+  const autoJoin = { self, peers, platform: null, order: "" };
+  expect(howToOrder(autoJoin, view, { kind: "restore", clusterId: "a", term: null })).toBe(
     'run "helm --set kv.replicaCount=3,kv.recover=a:restore"',
   );
 });

@@ -3,12 +3,8 @@ import { defaultConfig, type Config } from "../../../base/config/config.ts";
 import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
-import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
-import type { OpenPorts } from "../../../server/open-ports.ts";
-import { startServer, type RunningServer } from "../../../server/server.ts";
-import { startOrRejoin, type KnownMember } from "../../../server/lifecycle/steps/auto-rejoin.ts";
-import { startAutoJoin } from "../../../server/lifecycle/member-loop.ts";
-import { needsConversion } from "../../../etcd-files/conversion-files.ts";
+import { DEFAULT_OPTIONS, type MemberOptions } from "../../../server/options.ts";
+import type { RunningServer } from "../../../server/server.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
@@ -22,12 +18,11 @@ import { waitForPlace, type Place } from "../../etcd/peers/own-place.ts";
 import { rootPasswordOf, systemWithSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
-  autoRejoinOf,
   checkDiscovery,
   contactsOf,
-  locateMember,
   originOf,
-  warnNotRestored,
+  conversionOf,
+  manualIntentOf,
 } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
@@ -45,10 +40,11 @@ import {
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";
-import { bumpOf } from "../../shared/revision-bump.ts";
 import { VERSION } from "../version.ts";
 import { followMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { startMember } from "../../../server/lifecycle/member-loop.ts";
+import type { AutomaticIntent } from "../../../server/lifecycle/model/intent.ts";
 
 /** As in etcd. */
 const MIN_PROGRESS_MS = 100;
@@ -81,12 +77,12 @@ export const etcdCommand: CliCommand = {
     return {
       kind: "service",
       name: "server",
-      start: async (stop) => ({ ...(await startMember(settings, stop)), announcement: null }),
+      start: async (stop) => ({ ...(await startAsEtcd(settings, stop)), announcement: null }),
     };
   },
 };
 
-async function startMember(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
+async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
   const given = settings.flags;
   const stateDirectory = dataDirectoryOf(given);
   await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
@@ -96,22 +92,12 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
   const place = await waitForPlace(settings, stop);
   const flags = { ...place.flags, "peer-skip-client-san-verification": skips };
   const options = await optionsOf({ ...settings, flags }, place, stateDirectory, stop);
-  const { forced, dialer } = options;
-  const bumpsNoBackup = forced !== null && flags.restore === null;
-  const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
-  const start = async (known: KnownMember | null, ports?: OpenPorts): Promise<RunningServer> => {
-    if (known !== null) warnNotRestored(flags, "with --auto-rejoin, the data comes from the running cluster");
-    const member = known ?? (await locateMember(restoring, stateDirectory, stop, dialer));
-    return startServer({ ...options, ...member }, ports);
-  };
-  const startAsFlagsSay = async (): Promise<RunningServer> => {
-    if (options.autoJoin !== null && !(await needsConversion(new OsFileSystem(), stateDirectory)))
-      return startAutoJoin(options, originOf(flags));
-    return flags["auto-rejoin"]
-      ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)
-      : start(null);
-  };
-  const server = await startAsFlagsSay();
+  const intent = automaticIntentOf(place) ?? (await manualIntentOf(flags, stateDirectory, stop));
+  const server = await startMember({
+    ...options,
+    intent,
+    conversion: await conversionOf(flags, stateDirectory),
+  });
   if (checksSources) await keepCheckingSources(stateDirectory);
   return server;
 }
@@ -121,21 +107,17 @@ async function optionsOf(
   place: Place,
   stateDirectory: string,
   stop: AbortSignal,
-): Promise<Omit<ServerOptions, "id" | "creation">> {
+): Promise<MemberOptions> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const forced = flags["force-new-cluster"] ? { bump: bumpOf(flags) } : null;
   const limits = await tolerating(settings, TOKEN_FLAGS, clientLimitsOf);
   const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
   return {
     ...DEFAULT_OPTIONS,
     system: systemWithSecret(place, process.env) ?? DEFAULT_OPTIONS.system,
-    autoJoin: autoJoinOf(place),
     rootPassword: await rootPasswordOf(flags, process.env),
     requiresAuth: flags["require-auth"],
-    forced,
     awaitsStandby: flags["await-standby"],
-    autoRejoins: flags["auto-rejoin"],
     asksForRestore: flags.restore !== null,
     hasEtcdFlags: true,
     ...limits,
@@ -164,10 +146,10 @@ async function optionsOf(
   };
 }
 
-function autoJoinOf({ flags, found }: Place): ServerOptions["autoJoin"] {
+function automaticIntentOf({ flags, found }: Place): AutomaticIntent | null {
   if (found === null || !flags["auto-join"]) return null;
   const platform = flags["stateful-set"] === null ? null : statefulSetPlatform(flags["stateful-set"]);
-  return { ...found, platform, order: orderOf(flags) };
+  return { kind: "automatic", ...found, platform, order: orderOf(flags), origin: originOf(flags) };
 }
 
 function configOf(flags: Flags): Config {

@@ -28,10 +28,10 @@ import {
 } from "../../shared/options.ts";
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
-import type { ForcedStart } from "../../../server/lifecycle/facts/force-mark.ts";
 import { directoryPath, filePath, retention, serverList, seconds } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { VERSION } from "../version.ts";
+import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
 
 /** The command without a name. */
 export const frontendCommand = command({

@@ -1,4 +1,3 @@
-import { existsSync } from "node:fs";
 import { resolve } from "node:path";
 import { selfCommand } from "../../../base/self-command.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
@@ -12,16 +11,13 @@ import {
 import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Addresses } from "../../../client/addresses.ts";
-import { serverFiles } from "../../../engine/storage/server-files.ts";
-import { startOrRejoin } from "../../../server/lifecycle/steps/auto-rejoin.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import {
   DEFAULT_OPTIONS,
   type Listening,
   type ServerOptions,
-  type Creation,
+  type MemberOptions,
 } from "../../../server/options.ts";
-import { startServer, type RunningServer } from "../../../server/server.ts";
 import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
@@ -44,6 +40,9 @@ import {
   reachableAddress,
 } from "../../shared/values.ts";
 import { VERSION } from "../version.ts";
+import { startMember } from "../../../server/lifecycle/member-loop.ts";
+import type { Creation } from "../../../server/lifecycle/model/intent.ts";
+import { OtherIdError } from "../../../server/lifecycle/steps/refusing.ts";
 
 const MAX_PORT = 65_535;
 
@@ -160,7 +159,9 @@ export const serverCommand = command({
           void hiddenNameWarning(id, peers).then(
             (text) => text === null || createLogger("server").warn(text),
           );
-        const options: ServerOptions = {
+        const addresses = new Addresses(config, via ?? []);
+        const own = addresses.advertised({ id, address: ownAddress });
+        const options: MemberOptions = {
           ...DEFAULT_OPTIONS,
           requestLimits: { ...DEFAULT_OPTIONS.requestLimits, maxBytes: etcdRequestBytesFor(config.limits) },
           ...clientPortOf(
@@ -170,19 +171,21 @@ export const serverCommand = command({
             ownAddress || serverAddress(config, id),
           ),
           config,
-          id,
           stateDirectory,
-          creation,
-          forced,
-          autoRejoins: values["auto-rejoin"],
+          intent: {
+            kind: "manual",
+            id,
+            addresses: [own],
+            creation,
+            rejoinsIfListed: values["auto-rejoin"],
+            force: forced,
+          },
           asksForRestore: values.restore !== null,
           listening,
           dialer,
           contacts:
             values.join ??
-            (peers ?? [])
-              .filter((peer) => peer.id !== id)
-              .map((peer) => new Addresses(config, via ?? []).reached(peer)),
+            (peers ?? []).filter((peer) => peer.id !== id).map((peer) => addresses.reached(peer)),
           via: via ?? [],
           secretPath: values.secret,
           isOpen,
@@ -190,9 +193,9 @@ export const serverCommand = command({
           pages: pageResponse,
           stop,
         };
-        const server = await (values["auto-rejoin"]
-          ? startRejoining(options, peers ?? [])
-          : startServer(options));
+        const server = await startMember(options).catch((error: unknown) => {
+          throw error instanceof OtherIdError ? new UsageError(error.message) : error;
+        });
         const announcement = server.isJoining()
           ? waitingAnnouncement(id, config, values.listen, values.advertise)
           : null;
@@ -204,25 +207,6 @@ export const serverCommand = command({
     };
   },
 });
-
-function startRejoining(options: ServerOptions, peers: readonly PeerAddress[]): Promise<RunningServer> {
-  const { id, config, via, dialer, stop, stateDirectory } = options;
-  const [addresses, voters] = [new Addresses(config, via), peers.map((peer) => ({ ...peer, voter: true }))];
-  const search = {
-    system: options.system,
-    own: voters.filter((peer) => peer.id === id).map((peer) => addresses.advertised(peer)),
-    contacts: voters.filter((peer) => peer.id !== id).map((peer) => addresses.reached(peer)),
-    dialer,
-    stop,
-    hasData: async () => existsSync(serverFiles(stateDirectory, id).stateFile),
-  };
-  return startOrRejoin(search, (known, ports) => {
-    if (known === null || known.id === id) return startServer({ ...options, ...known }, ports);
-    throw new UsageError(
-      `the running cluster has server ${known.id} at this address, not server ${id}: check --id`,
-    );
-  });
-}
 
 interface CreationValues {
   readonly id: number;
@@ -255,7 +239,7 @@ function creationOf({
   }
   if (restore !== null && !bootstrap)
     throw new UsageError("--restore needs --bootstrap: it creates a new cluster");
-  if (join !== null) return { kind: "join", contacts: join };
+  if (join !== null) return { kind: "join", id, contacts: join };
   if (!bootstrap && !rejoin) return null;
   if (peers === null)
     throw new UsageError(
@@ -267,6 +251,7 @@ function creationOf({
     if (clusterId !== null) throw new UsageError("--cluster-id is for --rejoin: a new cluster draws its id");
     return {
       kind: "bootstrap",
+      id,
       members: voters,
       origin: { token: null, backupPath: restore, archive, bump },
       ...(name === null ? {} : { clusterId: name }),
@@ -274,7 +259,7 @@ function creationOf({
     };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");
-  return { kind: "rejoin", clusterId, members: voters };
+  return { kind: "rejoin", id, clusterId, members: voters };
 }
 
 /** `address` null: config.ini decides. */

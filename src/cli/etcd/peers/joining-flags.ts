@@ -1,10 +1,11 @@
 /** Checks the flags of members that join by themselves, and adds what they imply. */
 import { UsageError } from "../../shared/result.ts";
 import type { Flags } from "../flag-table.ts";
+import { parseOrder } from "../../../server/lifecycle/model/order.ts";
 
 const BARE_FORCE =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
-  "Use --replace-cluster ID@TERM --survivor NAME: a member without a leader logs the values";
+  "Use --replace-cluster ID@TERM:force:NAME: a member without a leader logs the value";
 
 /** Throws UsageError. */
 export function withJoiningFlags(given: Flags): Flags {
@@ -18,7 +19,7 @@ export function withJoiningFlags(given: Flags): Flags {
 export function overruled(given: Flags): readonly (readonly [name: string, reason: string])[] {
   const chooses = "with --auto-join, a member finds out by itself whether it bootstraps, joins or rejoins";
   const rows = [
-    [given["force-new-cluster"] && given.survivor === null, "force-new-cluster", BARE_FORCE],
+    [given["force-new-cluster"] && !orderOf(given).includes(":force:"), "force-new-cluster", BARE_FORCE],
     [given["initial-cluster-state"] === "existing", "initial-cluster-state", chooses],
     [given.rejoin, "rejoin", chooses],
   ] as const;
@@ -28,6 +29,7 @@ export function overruled(given: Flags): readonly (readonly [name: string, reaso
 /** Returns the value of `AutoJoin.order`. */
 export function orderOf({ "replace-cluster": cluster, survivor, restore }: Flags): string {
   if (cluster === null) return "";
+  if (parseOrder(cluster) !== null) return cluster;
   if (survivor !== null) return `${cluster}:force:${survivor}`;
   return `${cluster}:${restore === null ? "empty" : "restore"}`;
 }
@@ -50,10 +52,16 @@ function orderProblem(flags: Flags): string | null {
   const { "replace-cluster": cluster, survivor, restore } = flags;
   if (cluster === null) return survivor === null ? null : "--survivor needs --replace-cluster ID@TERM";
   if (!flags["auto-join"]) return "--replace-cluster needs --auto-join";
-  if (survivor !== null && restore !== null)
-    return "--survivor and --restore exclude each other: the data comes from a member, or from a backup";
-  // Otherwise the order would be one for an empty cluster.
-  if (survivor === null && flags["force-new-cluster"])
+  if (survivor !== null && parseOrder(cluster) !== null)
+    return `--replace-cluster ${cluster} is a whole order: remove --survivor`;
+  const kind = parseOrder(orderOf(flags))?.kind;
+  if (kind === "force" && restore !== null)
+    return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
+  if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";
+  // Otherwise the new cluster would be empty. In a StatefulSet, the first member waits for a backup to be sent.
+  if (kind === "restore" && restore === null && flags["stateful-set"] === null)
+    return `--replace-cluster ${cluster} needs --restore FILE`;
+  if (kind !== "force" && flags["force-new-cluster"])
     return "--force-new-cluster with --replace-cluster needs --survivor NAME";
   return null;
 }

@@ -1,6 +1,6 @@
 /** The peers of --initial-cluster: a list, or a pattern. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
-import type { PeerList, PeerName } from "../../../server/lifecycle/model/platform.ts";
+import { type PeerList, type PeerName, numbersIn } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
 import { memberAt, type NamedUrl } from "../flag-values.ts";
@@ -47,11 +47,4 @@ export function patternPeers(pattern: string, founders: readonly NamedUrl[]): Pe
 export function memberNamed(pattern: string, name: string): NamedUrl | null {
   const members = numbersIn(name).map((n) => memberAt(pattern, n));
   return members.find((member) => member?.name === name) ?? null;
-}
-
-/** Returns every number that a part of the text spells, because a pattern can have digits beside {n}, as in 10.0.0.1{n}. */
-function numbersIn(text: string): readonly number[] {
-  return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
-    Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
-  );
 }

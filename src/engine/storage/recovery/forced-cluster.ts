@@ -29,6 +29,8 @@ import {
   OTHER_HISTORY_MARK,
   RETIRED_MARK,
   STATE_COPY,
+  CLAIMED_MARK,
+  DAMAGE_MARK,
 } from "../server-files.ts";
 import { requireServer } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
@@ -59,6 +61,8 @@ export interface Forcing {
   readonly clusterId: string;
   /** What is added to the revision. Unless it is 0, all earlier revisions are compacted (B2). */
   readonly bump: number;
+  /** Where the server is from now on. Default: where its former cluster lists it. */
+  readonly address?: string;
   /** Called before anything is changed. May reject. */
   readonly check: (former: FormerCluster) => Promise<void>;
 }
@@ -108,19 +112,19 @@ async function force(
   fs: FileSystem,
   server: StoppedServer,
   valueFiles: ValueFiles,
-  { clusterId, bump, check }: Forcing,
+  { clusterId, bump, address, check }: Forcing,
 ): Promise<ForcedCluster> {
   const { files, last, lostEnd, stateDamage, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
   const own = ownMember(server);
-  const members = [{ id: serverId, address: own.address, voter: true }];
+  const members = [{ id: serverId, address: address ?? own.address, voter: true }];
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
   const former = { clusterId: server.identity.clusterId, own, others, last };
   await check(former);
   // New segments take the numbers of left-over ones.
   await clearLeftOvers(fs, files, server.leftOvers);
-  await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
-  await removeFile(fs, `${files.directory}/${OTHER_HISTORY_MARK}`, "noData");
+  for (const mark of [RETIRED_MARK, OTHER_HISTORY_MARK, CLAIMED_MARK, DAMAGE_MARK])
+    await removeFile(fs, `${files.directory}/${mark}`, "noData");
   const { state: old, leftOut } = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
   const state = forcedState(old, serverId, clusterId, bump);
   // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.

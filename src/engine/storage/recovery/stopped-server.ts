@@ -30,6 +30,7 @@ import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import type { LeftOvers } from "./left-overs.ts";
 import type { Identity } from "../identity.ts";
+import { type RankedFiles, rankSurvivors } from "./survivor-ranking.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
@@ -84,6 +85,12 @@ export async function readStoppedServer(
     stateDamage: "log" in content ? content.stateDamage : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
+}
+
+/** A damaged segment counts as one damaged value. */
+export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedServer): RankedFiles {
+  const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
+  return { last, damagedValues, mayVote: lostEnd === null && hardState.abstainsUntil === null };
 }
 
 export interface AppliedLog {
@@ -166,22 +173,20 @@ export async function findSurvivor(
   if (ids[0] === undefined)
     throw unusable(stateDir, "no server has its files here: there is no server_N.json");
   if (ids.length === 1) return { id: ids[0], unreadable: [] };
-  const found: Pick<StoppedServer, "identity" | "last">[] = [];
+  const found: (RankedFiles & Pick<StoppedServer, "identity">)[] = [];
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
-      const { identity, last, segments } = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
-      await closeSegments(segments);
-      found.push({ identity, last });
+      const server = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
+      await closeSegments(server.segments);
+      found.push({ ...rankOfStopped(server), identity: server.identity });
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
       unreadable.push(error.message);
     }
   }
   const former = new Set(found.flatMap(({ identity }) => identity.formerClusters ?? []));
-  const [best, ...others] = found
-    .filter(({ identity }) => !former.has(identity.clusterId))
-    .toSorted((a, b) => b.last.term - a.last.term || b.last.index - a.last.index);
+  const [best, ...others] = rankSurvivors(found.filter(({ identity }) => !former.has(identity.clusterId)));
   if (best === undefined && !acceptsDamagedValues) return findSurvivor(fs, stateDir, true);
   if (best === undefined)
     throw new RaftKvError("corruption", `no server has intact files: ${unreadable.join(" ")}`);

@@ -1,25 +1,49 @@
-/** Chooses the member with which a cluster goes on after it has lost its majority. */
-import type { ServerStatus } from "../../../net/wire/wire.ts";
+/** The order of the members with which a cluster can go on after it has lost its majority. Pure. */
 
-/** A status is one. */
-export type Candidate = Pick<ServerStatus, "id" | "lastLogIndex" | "lastLogTerm" | "damagedValues">;
+export interface LogEnd {
+  readonly index: number;
+  /** undefined: the member runs a release before 0.5, which does not report it. */
+  readonly term: number | undefined;
+}
+
+export interface RankedFiles {
+  /** The last entry that can be read. Entries that a log has lost do not count. */
+  readonly last: LogEnd;
+  readonly damagedValues: number;
+  /** False if the member has lost the end of its log, has other damage, or has not caught up after a rejoin. */
+  readonly mayVote: boolean;
+}
+
+/** Returns whether log `a` is less complete than log `b` (Raft §5.4.1). Without both terms, the lengths decide. */
+export function isLessComplete(a: LogEnd, b: LogEnd): boolean {
+  if (a.term === undefined || b.term === undefined || a.term === b.term) return a.index < b.index;
+  return a.term < b.term;
+}
 
 /**
- * Returns the member with the most complete log (Raft §5.4.1); null if none has an entry. All must belong to one cluster. Learners and
- * members that abstain count, too. Among equal logs, fewer damaged values decide, and then the lowest id.
- *
- * Releases before 0.5 do not report the term of their last entry. With such a member, the lengths of the logs decide.
+ * Returns the members of one cluster with the most complete log first. Among equal logs, fewer damaged values come first, and then a
+ * member that may vote. Equal members keep their order.
  */
-export function bestSurvivor<T extends Candidate>(members: readonly T[]): T | null {
-  const candidates = members.filter(({ lastLogIndex }) => lastLogIndex > 0);
-  const hasTerms = candidates.every(({ lastLogTerm }) => lastLogTerm !== undefined);
-  const termOf = ({ lastLogTerm = 0 }: T): number => (hasTerms ? lastLogTerm : 0);
-  const [best = null] = candidates.toSorted(
-    (a, b) =>
-      termOf(b) - termOf(a) ||
-      b.lastLogIndex - a.lastLogIndex ||
-      (a.damagedValues ?? 0) - (b.damagedValues ?? 0) ||
-      a.id - b.id,
-  );
-  return best;
+export function rankSurvivors<T extends RankedFiles>(members: readonly T[]): readonly T[] {
+  const hasTerms = members.every(({ last }) => last.term !== undefined);
+  const endOf = ({ last }: T): LogEnd => (hasTerms ? last : { index: last.index, term: undefined });
+  return members.toSorted((a, b) => {
+    if (isLessComplete(endOf(a), endOf(b))) return 1;
+    if (isLessComplete(endOf(b), endOf(a))) return -1;
+    return a.damagedValues - b.damagedValues || Number(b.mayVote) - Number(a.mayVote);
+  });
+}
+
+/** Returns what the status of a running member says about its files. */
+export function rankedFilesOf(status: {
+  readonly lastLogIndex: number;
+  readonly lastLogTerm?: number | undefined;
+  readonly damagedValues?: number | undefined;
+  readonly abstains: boolean;
+}): RankedFiles {
+  return {
+    last: { index: status.lastLogIndex, term: status.lastLogTerm },
+    damagedValues: status.damagedValues ?? 0,
+    mayVote: !status.abstains,
+  };
 }

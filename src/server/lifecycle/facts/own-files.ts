@@ -8,11 +8,13 @@
  * Such a directory is laid out as a data directory. Its name ends with ".tmp" until it has all files, so that a start finishes the move.
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import { makeDirectoryDurably, replaceFile, temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
+import {
+  makeDirectoryDurably,
+  replaceFile,
+  temporaryPath,
+} from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { moveFile, removeFile, renameOver } from "../../../engine/storage/fs/removal.ts";
-import { hasDamagedState } from "../../../engine/storage/rebuild/damage.ts";
-import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
 import {
   listServers,
@@ -21,50 +23,16 @@ import {
   type ServerFiles,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import { readIdentities } from "../../../engine/storage/state-file.ts";
-import { serverIn } from "../steps/locating.ts";
+import type { KnownCluster, Mark } from "../model/facts.ts";
 
 const MARK_FILE = "raftkv-standing.json";
 const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
+const PUT_AWAY = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
 const UNFINISHED = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
-
-export type Standing =
-  /** The files begin a cluster that the record does not name yet. They never run. */
-  | "pending"
-  /** The member has not served clients yet. */
-  | "new"
-  | "member"
-  /** A leader has confirmed the member's removal. */
-  | "removed"
-  /** The files are a copy from the time when the member was the only voter. */
-  | "outdated"
-  /** Another cluster has replaced that of the files. */
-  | "replaced";
-
-export interface Mark {
-  /** "": the files are too damaged to tell. */
-  readonly clusterId: string;
-  readonly id: MemberId;
-  readonly standing: Standing;
-  /** The cluster that pending files replace in the record; null or absent: none. */
-  readonly replaces?: string | null;
-}
 
 export interface Place {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
-}
-
-/** Resolves to null if the directory has no member. Rejects with RaftKvError if it cannot be read, or has foreign files. */
-export async function ownFiles(place: Place): Promise<Mark | null> {
-  const { fs, stateDirectory } = place;
-  const id = await serverIn(fs, stateDirectory);
-  if (id === null) return null;
-  const files = serverFiles(stateDirectory, id);
-  const owner = (await hasDamagedState(fs, files))
-    ? await readRecoverableState(fs, files, id)
-    : (await readIdentities(fs, stateDirectory))[0];
-  return markOf(place, owner?.clusterId ?? "", id);
 }
 
 export async function markOf({ fs, stateDirectory }: Place, clusterId: string, id: MemberId): Promise<Mark> {
@@ -100,6 +68,21 @@ export async function putAway(place: Place, own: Mark | null): Promise<string> {
   const target = `${stateDirectory}/${prefix}${number}`;
   await moveAll(place, target);
   return target;
+}
+
+/** Resolves to a cluster whose files were put away here, with the members that were running then; null if there is none. */
+export async function earlierCluster({ fs, stateDirectory }: Place): Promise<KnownCluster | null> {
+  let clusterId: string | null = null;
+  const addresses: string[] = [];
+  for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
+    const owner = PUT_AWAY.exec(name)?.[1];
+    if (owner === undefined) continue;
+    clusterId = owner;
+    addresses.push(
+      ...(parseMark(await fs.readFile(`${stateDirectory}/${name}/${MARK_FILE}`))?.contacts ?? []),
+    );
+  }
+  return clusterId === null ? null : { clusterId, addresses };
 }
 
 /** Finishes a `putAway` that was interrupted. */

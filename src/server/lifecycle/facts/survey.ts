@@ -1,175 +1,225 @@
-/** Gathers the facts from which a member with --auto-join decides how to start (lifecycle/model/decide.ts). Changes nothing. */
+/** Asks the servers at the known addresses what they have, and then the members that those list. Changes nothing. */
+import type { ServerStatus } from "../../../../proto/raft.ts";
+import { remoteSource } from "../../../api/peer/member-files.ts";
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
-import type { Clock } from "../../../engine/node/clock.ts";
-import { MAX_MEMBERS, memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { RaftKvError, expectedError, nullIfExpected } from "../../../base/errors.ts";
+import type { Addresses } from "../../../client/addresses.ts";
+import { waitsForOf } from "../../../client/server-clients.ts";
+import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import {
+  COPY_END,
+  type FileSource,
+  STATE_FILE,
+  readLatestState,
+} from "../../../engine/storage/rebuild/file-source.ts";
+import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
+import { rankedFilesOf } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import type { ServerState } from "../../../engine/storage/state-file.ts";
+import { firstRecordOf } from "../../../engine/storage/text-record.ts";
+import type { Dialer } from "../../../net/dialer.ts";
 import { isStranger } from "../../../net/meant-cluster.ts";
-import { statusesAt } from "../../../net/probe.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
-import { confirmLeader } from "../steps/joining.ts";
-import type { Mark } from "./own-files.ts";
-import type { AutoJoin, PeerName, Platform, PlatformView } from "../model/platform.ts";
+import { askStatus } from "../../../net/probe.ts";
+import { type Holder, type Presence, type SurveyedPeer, bareHolder } from "../model/facts.ts";
 
-const ANSWER_TIMEOUT_MS = 2000;
-/** A member with files starts and stops without its platform, so it waits only so long for it. */
-const PLATFORM_MS = 3000;
-/** Without a wanted size, so many names of a pattern are asked. */
-const USUAL_SIZE = 5;
+/** An attempt that fails sooner was refused. One at a silent port ends after a second. */
+const SILENCE_MS = 900;
 
-export interface SeenCluster {
-  readonly clusterId: string;
-  /** The clusters that it has replaced. Asked only if the own files are of another cluster. */
-  readonly formerClusters: readonly string[];
-  /** The address of a member that reports to lead; null: none does. */
-  readonly leader: string | null;
-  /** As the leader lists them, or else the member that has applied most. */
-  readonly members: Configuration;
-  /** Whether a majority has confirmed that the member of the own files is removed. */
-  readonly hasRemovedOwn: boolean;
+/** Names under which ReadFile returns a text record: the `Holder` of a member that waits, and the `ForceNotice` of one that is being forced. */
+export const WAITING_HOLDER = "waiting-holder";
+export const FORCE_NOTICE = "force-intent";
+
+export interface ForceNotice {
+  readonly id: MemberId;
+  readonly last: SnapshotPosition;
+  state: NonNullable<Holder["forceState"]>;
 }
 
-export interface JoinFacts {
-  readonly address: string;
-  readonly ordinal: number | null;
-  readonly own: Mark | null;
-  readonly hasPlatform: boolean;
-  /** null: there is no platform, or it does not answer. */
-  readonly view: PlatformView | null;
-  /** Without a platform, whether this is one of the first members. */
-  readonly isFounder: boolean;
-  readonly clusters: readonly SeenCluster[];
-  /** The names of the other wanted members that do not answer as empty. */
-  readonly notEmpty: readonly string[];
-}
-
-export interface Observation extends JoinFacts {
-  /** The members that the platform wants, or else the founders. */
-  readonly wanted: readonly PeerName[];
-  readonly statuses: readonly ServerStatus[];
-  /** Why the platform or the list of founders has given no answer; "" if it has. */
-  readonly failure: string;
-}
-
-export interface Observer {
-  readonly autoJoin: AutoJoin;
+export interface Surveyor {
   readonly authenticator: Authenticator;
-  readonly clock: Clock;
+  readonly addresses: Addresses;
 }
 
-/** `contacts` are further addresses at which members may run. */
-export async function observe(
-  observer: Observer,
-  own: Mark | null,
-  contacts: readonly string[] = [],
-): Promise<Observation> {
-  const { self, peers, platform } = observer.autoJoin;
-  const { view, wanted, failure } = await askWanted(observer);
-  const guessed = view === null ? firstPeers(observer.autoJoin, USUAL_SIZE) : [];
-  const addresses = [...[...wanted, ...guessed].map(({ address }) => address), ...contacts];
-  const { statuses, clusters } = await askPeers(observer, own, addresses);
-  const isEmpty = ({ address }: PeerName): boolean =>
-    statuses.some(({ role, waitingAt }) => role === "waiting" && waitingAt === address);
-  return {
-    address: self.address,
-    ordinal: peers.ordinalOf(self.address),
-    own,
-    hasPlatform: platform !== null,
-    view,
-    isFounder: platform === null && wanted.some(({ address }) => address === self.address),
-    clusters,
-    notEmpty: wanted
-      .filter((peer) => peer.address !== self.address && !isEmpty(peer))
-      .map(({ name }) => name),
-    wanted,
-    statuses,
-    failure,
-  };
+export interface SurveyQuery {
+  readonly contacts?: readonly string[];
+  /** Members of the cluster, which are asked besides `contacts`. */
+  readonly members?: Configuration;
+  /** The cluster of the caller's files, or the one that it looks for; "": none is known. */
+  readonly clusterId: string;
+  /** The caller does not ask itself. */
+  readonly ownId: MemberId | null;
+  readonly ownAddress?: string;
+  /** Further addresses that the cluster may list. A cluster that lists no known address is unrelated. */
+  readonly aliases?: readonly string[];
+  readonly timeoutMs: number;
+  /**
+   *   status     asks for nothing else
+   *   logs       also finds the end of the log of a member that does not serve
+   *   patiently  as logs, and repeats a call until the timeout: the member may be paused, or its machine busy
+   *   votes      asks only voters, and also reads their state files
+   */
+  readonly asks: "status" | "logs" | "patiently" | "votes";
+  /** Gets each answer as it arrives. Returning true ends the survey without the others. */
+  readonly onAnswer?: (answer: SurveyAnswer) => boolean;
 }
 
-async function askWanted({
-  autoJoin,
-  clock,
-}: Observer): Promise<Pick<Observation, "view" | "wanted" | "failure">> {
-  const { platform, peers } = autoJoin;
-  try {
-    if (platform === null) return { view: null, wanted: await peers.founders(), failure: "" };
-    const view = await readInTime(platform, clock);
-    return { view, wanted: firstPeers(autoJoin, view.wantedSize), failure: "" };
-  } catch (error) {
-    return { view: null, wanted: [], failure: expectedError(error).message };
-  }
-}
+export type SurveyAnswer = SurveyedPeer & {
+  readonly status: ServerStatus | null;
+  /** Only with "votes". `copyEnd` is where the log of a copy ends, if the member waits with one. */
+  readonly saved?: { readonly state: ServerState; readonly copyEnd: SnapshotPosition | null };
+};
 
-/** Rejects with RaftKvError "unavailable". */
-export function readInTime(platform: Platform, clock: Clock): Promise<PlatformView> {
-  const late = Promise.withResolvers<never>();
-  const timer = clock.setTimer(PLATFORM_MS, () =>
-    late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_MS} ms`)),
-  );
-  return Promise.race([platform.read(), late.promise]).finally(() => timer.cancel());
-}
-
-export function firstPeers({ peers }: AutoJoin, count: number): readonly PeerName[] {
-  return Array.from({ length: Math.min(count, MAX_MEMBERS) }, (_, ordinal) => peers.at(ordinal) ?? []).flat();
-}
-
-/** Asks the servers at `addresses`, and then the other members that they list. */
-export async function askPeers(
-  observer: Observer,
-  own: Pick<Mark, "clusterId" | "id"> | null,
-  addresses: readonly string[],
-): Promise<Pick<Observation, "statuses" | "clusters">> {
-  const asked = new Set([observer.autoJoin.self.address]);
-  const ask = async (all: readonly string[]): Promise<readonly ServerStatus[]> => {
-    const fresh = [...new Set(all).difference(asked)];
-    for (const address of fresh) asked.add(address);
-    const answers = await statusesAt(observer.authenticator.dialer, fresh, ANSWER_TIMEOUT_MS);
-    // A stale name may lead to a member of an unrelated cluster (N2).
-    return answers.filter((status) => !isStranger(status, [...asked]));
-  };
-  const first = await ask(addresses);
-  const statuses = [
-    ...first,
-    ...(await ask(first.flatMap(({ members }) => members.map((each) => each.address)))),
+/** Resolves to one answer for each address, in the order of the addresses. */
+export async function takeSurvey(surveyor: Surveyor, query: SurveyQuery): Promise<readonly SurveyAnswer[]> {
+  const { contacts = [], members = [], clusterId, ownId, ownAddress = "", asks } = query;
+  const { addresses } = surveyor;
+  const known = [
+    ownAddress,
+    ...contacts,
+    ...(query.aliases ?? []),
+    ...members.map((member) => addresses.advertised(member)),
   ];
-  const running = statuses.filter(({ clusterId }) => clusterId !== "");
-  const clusters = await Promise.all(
-    Array.from(
-      Map.groupBy(running, ({ clusterId }) => clusterId),
-      ([clusterId, answers]) => describeCluster(observer, own, clusterId, answers),
-    ),
-  );
-  return { statuses, clusters };
+  const answers = new Map<string, SurveyAnswer | null>([[ownAddress, null]]);
+  const enough = Promise.withResolvers<void>();
+  const addressesOf = (listed: Configuration, cluster: string): readonly string[] =>
+    listed
+      .filter(({ id, voter }) => (voter || asks !== "votes") && (cluster !== clusterId || id !== ownId))
+      .map((member) => addresses.reached(member));
+  const visit = async (address: string): Promise<void> => {
+    if (answers.has(address)) return;
+    answers.set(address, null);
+    const answer = await ask(surveyor.authenticator, query, address, known);
+    answers.set(address, answer);
+    if (query.onAnswer?.(answer) === true) return enough.resolve();
+    if (answer.kind !== "holder") return;
+    known.push(...answer.members.map((member) => member.address));
+    await Promise.all(addressesOf(answer.members, answer.clusterId).map(visit));
+  };
+  await Promise.race([
+    Promise.all([...contacts, ...addressesOf(members, clusterId)].map(visit)),
+    enough.promise,
+  ]);
+  return [...answers.values()].filter((answer) => answer !== null);
 }
 
-async function describeCluster(
-  { authenticator }: Observer,
-  own: Pick<Mark, "clusterId" | "id"> | null,
-  clusterId: string,
-  statuses: readonly ServerStatus[],
-): Promise<SeenCluster> {
-  const [leading] = statuses.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
-  const { members } = leading ?? statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-  const leader = leading === undefined ? null : memberOf(members, leading.id);
-  const seen = {
-    clusterId,
-    members,
-    leader: leader?.address ?? null,
-    formerClusters: [],
-    hasRemovedOwn: false,
-  };
-  if (own === null) return seen;
-  if (own.clusterId !== clusterId) {
-    const addresses = statuses.flatMap(({ id }) => memberOf(members, id)?.address ?? []);
-    const checks = await Promise.all(
-      addresses.map((at) => checkPeer(authenticator, at).catch(nullIfExpected)),
-    );
-    return { ...seen, formerClusters: checks.flatMap((check) => check?.formerClusters ?? []) };
+async function ask(
+  authenticator: Authenticator,
+  query: SurveyQuery,
+  address: string,
+  known: readonly string[],
+): Promise<SurveyAnswer> {
+  using remote = remoteSource(authenticator.asServer, address, query.clusterId, query.timeoutMs);
+  // The state is read first, because an abstention ends when the log has grown.
+  const state = query.asks === "votes" ? await readLatestState(remote.source) : null;
+  if (query.asks === "votes" && state === null) return { kind: "silent", address, status: null };
+  const reply = await statusOrFailure(authenticator.dialer, query, address);
+  const status = typeof reply === "string" ? null : reply;
+  const found =
+    typeof reply === "string"
+      ? await presenceInFiles(remote.source, query, reply)
+      : await presenceInStatus(authenticator, remote.source, query, address, reply);
+  // A stale name may lead to a member of an unrelated cluster (N2), or to the original of a copy.
+  const mustListKnown =
+    query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
+  const isUnrelated = found.kind === "holder" && mustListKnown && isStranger(found, known);
+  const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
+  if (state === null) return answer;
+  const copyEnd = status === null ? await readRecord<SnapshotPosition>(remote.source, COPY_END) : null;
+  return { ...answer, saved: { state, copyEnd } };
+}
+
+type Failure = "starting" | "refused" | "timedOut";
+
+async function statusOrFailure(
+  dialer: Dialer,
+  { timeoutMs, asks }: SurveyQuery,
+  address: string,
+): Promise<ServerStatus | Failure> {
+  const { clock } = dialer.network;
+  for (const endMs = clock.nowMs() + timeoutMs; ;) {
+    const askedMs = clock.nowMs();
+    const status = await askStatus(dialer, address, timeoutMs);
+    if (!(status instanceof RaftKvError)) return status;
+    if (waitsForOf(status) !== null) return "starting";
+    if (clock.nowMs() - askedMs < SILENCE_MS) return "refused";
+    if (asks !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
-  if (leader === null || memberOf(members, own.id) !== null) return seen;
-  // A deposed leader may not know that the member was added, and a removal can be undone until it is committed.
-  const confirmed = await confirmLeader(authenticator, clusterId, leader.id, leader.address);
-  const hasRemovedOwn = typeof confirmed !== "string" && memberOf(confirmed.status.members, own.id) === null;
-  return { ...seen, hasRemovedOwn };
+}
+
+async function presenceInStatus(
+  authenticator: Authenticator,
+  files: FileSource,
+  { clusterId, ownId, asks }: SurveyQuery,
+  address: string,
+  status: ServerStatus,
+): Promise<Presence> {
+  if (status.clusterId === "") {
+    if ((status.waitingAt ?? address) !== address) return { kind: "stranger" };
+    return { kind: status.role === "stopped" ? "stopped" : "empty" };
+  }
+  const holder = holderOf(status);
+  if (status.clusterId !== clusterId || ownId === null) {
+    const peer = await checkPeer(authenticator, address).catch(nullIfExpected);
+    return { ...holder, formerClusters: peer?.formerClusters ?? [] };
+  }
+  if (holder.last.term !== undefined || asks !== "patiently") return holder;
+  // Releases before 0.5 report no term of the last entry, and the earliest supply no files.
+  const end = await readLogEnd(files).catch(nullIfExpected);
+  return { ...holder, last: { index: holder.last.index, term: end?.term } };
+}
+
+/** A member that waits with files has no status. It describes them, or supplies them if it waits for a repair. */
+async function presenceInFiles(
+  files: FileSource,
+  { clusterId, asks }: SurveyQuery,
+  failure: Failure,
+): Promise<Presence> {
+  const unknown: Presence =
+    failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
+  // Releases before 0.5 give no reason when they refuse the status.
+  const mayWait = failure === "starting" || (failure === "refused" && asks === "patiently");
+  if (!mayWait || asks === "status" || asks === "votes") return unknown;
+  const [holder, notice, stateFile] = await Promise.all([
+    readRecord<Holder>(files, WAITING_HOLDER),
+    readRecord<ForceNotice>(files, FORCE_NOTICE),
+    files(STATE_FILE, 0).catch(expectedError),
+  ]);
+  if (holder !== null) return holder;
+  if (notice !== null)
+    return { ...bareHolder(clusterId, notice.last), id: notice.id, forceState: notice.state };
+  if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
+  const last = await readLogEnd(files).catch(nullIfExpected);
+  return last === null ? { kind: "starting", hasFiles: true } : bareHolder(clusterId, last);
+}
+
+/** Resolves to null if the member has no such record. */
+export async function readRecord<T>(files: FileSource, name: string): Promise<T | null> {
+  return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
+}
+
+type Reported = Pick<
+  ServerStatus,
+  "id" | "clusterId" | "role" | "term" | "lastLogIndex" | "abstains" | "configurationIndex"
+> &
+  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> & {
+    readonly members: Configuration;
+  };
+
+export function holderOf(status: Reported): Holder {
+  const { id, clusterId, term, members, configurationIndex, abstains, unstarted = [] } = status;
+  const ranked = rankedFilesOf(status);
+  return {
+    ...bareHolder(clusterId, ranked.last),
+    ...ranked,
+    id,
+    leaderId: status.role === "leader" ? id : (status.leaderId ?? null),
+    term,
+    members,
+    configurationIndex,
+    unstarted: unstarted.map((member) => member.id),
+    refusedOrder: status.vitals?.refusedOrder ?? "",
+    isBlank: abstains && (status.lastLogIndex === 0 || memberOf(members, id) === null),
+  };
 }

@@ -1,195 +1,88 @@
-/** Decides whether the other members of a cluster allow --force-new-cluster (B6). Every member that answers counts. */
-import type { Authenticator } from "../../../auth/identity.ts";
-import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
-import { votersOf, type Configuration } from "../../../engine/raft/configuration.ts";
+/**
+ * Decides whether the other members allow a force, just before it changes the files (B6). Every member that answers counts.
+ *
+ * Several members may be forced at once, as by a shared setting (B10). Each first announces that on its port, and then asks the others.
+ * So of two members that reach each other, at least one sees the other. It gives up if that one has the better log, or has already
+ * decided. Otherwise it waits for that one's decision.
+ */
+import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
-import { endsBefore, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
-import { STATE_FILE, type FileSource } from "../../../engine/storage/rebuild/file-source.ts";
-import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
-import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
-import { askStatus, callOnce } from "../../../net/probe.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
-import type { Addresses } from "../../../client/addresses.ts";
-import { pause } from "../../../engine/node/clock.ts";
-import { firstRecordOf } from "../../../engine/storage/text-record.ts";
-import { waitsForOf } from "../../../client/server-clients.ts";
+import {
+  type LogEnd,
+  isLessComplete,
+  rankSurvivors,
+} from "../../../engine/storage/recovery/survivor-ranking.ts";
+import { type Holder, type SurveyedPeer, holdersAmong, isLeading } from "./facts.ts";
 
-/** A member that takes longer counts as lost. */
-const ANSWER_TIMEOUT_MS = 10_000;
-/** An attempt that fails sooner was refused. One at a silent port ends after a second. */
-const SILENCE_MS = 900;
-
-const RIVAL_POLL_MS = 200;
-
-/** The name under which ReadFile returns a ForceIntent, as a text record. */
-export const FORCE_INTENT = "force-intent";
-
-/** What a member that is being forced tells the others (server/membership/recovery/rival-forces.ts). */
-export interface ForceIntent {
+export interface ForcedMember {
+  readonly clusterId: string;
   readonly id: MemberId;
-  readonly last: SnapshotPosition;
-  state: "asking" | "decided" | "refused";
+  readonly last: LogEnd;
 }
 
-/** What another member has told. */
-export interface Answer {
-  readonly address: string;
-  /** null: it has files of the cluster, but does not serve it. */
-  readonly status: Pick<ServerStatus, "id" | "role" | "leaderId" | "abstains" | "members"> | null;
-  /** The end of its log; null if that is not known. */
-  readonly last: SnapshotPosition | null;
-  /** Whether it has replaced the cluster by force itself. */
-  readonly hasForced: boolean;
-  /** Its id, if it is being forced, too, and has not decided yet. */
-  readonly rivalId?: MemberId;
-}
+/** `why` ends with what to do instead. */
+export type ForceVerdict =
+  { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
 
-interface Caller {
-  readonly id: MemberId;
-  readonly addresses: Addresses;
-  readonly authenticator: Authenticator;
-}
+type Answer = SurveyedPeer & Holder;
 
-/** Resolves as `objectionTo`, when no other member that is being forced can still win. Notes the outcome in `intent`. */
-export async function decideForce(
-  caller: Caller,
-  former: FormerCluster,
-  intent: ForceIntent,
-): Promise<string | null> {
-  for (;;) {
-    const answers = await askOthers(caller, former);
-    const objection = objectionTo(caller.id, former.last, answers);
-    if (objection !== null || answers.every(({ rivalId }) => rivalId === undefined)) {
-      intent.state = objection === null ? "decided" : "refused";
-      return objection;
-    }
-    await pause(caller.authenticator.dialer.network.clock, RIVAL_POLL_MS);
-  }
-}
+const ADD_THERE = "Remove the flag, and add this member there with an empty directory";
 
-/** Returns why server `id`, whose log ends at `last`, must not force a cluster, and what to do instead; null if it may. */
-export function objectionTo(id: MemberId, last: SnapshotPosition, answers: readonly Answer[]): string | null {
-  const forced = answers.find(({ hasForced }) => hasForced);
+export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
+  // A stale name may lead back to this member.
+  const others = holdersAmong(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
+  const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
+  const forced = others.find(
+    ({ forceState, formerClusters }) => forceState === "decided" || formerClusters.includes(own.clusterId),
+  );
   if (forced !== undefined)
-    return `${nameOf(forced)} has already forced a new cluster. Remove the flag, and add this member there with an empty directory`;
-  const alive = signOfLife(id, answers);
-  if (alive !== null) return `${alive}, so two clusters would accept writes. Remove the flag`;
-  const rival = answers.find(({ rivalId, last: end }) => {
-    if (rivalId === undefined || end === null) return false;
-    return rivalId <= id ? !endsBefore(end, last) : endsBefore(last, end);
-  });
-  if (rival !== undefined)
-    return `${nameOf(rival)} is being forced, too, and its log is at least as complete. Remove the flag, and add this member there with an empty directory`;
-  let best: Answer | null = null;
-  let end = last;
-  for (const answer of answers) {
-    if (answer.last === null || !endsBefore(end, answer.last)) continue;
-    best = answer;
-    end = answer.last;
+    return refusal(`the member at ${forced.address} has already forced a new cluster. ${ADD_THERE}`);
+  const alive = signOfLife(own.id, members);
+  if (alive !== null) return refusal(`${alive}, so two clusters would accept writes. Remove the flag`);
+  const rivals = members.filter(({ forceState }) => forceState === "asking");
+  const winner = rivals.find(({ id, last }) =>
+    (id ?? Infinity) < own.id ? !isLessComplete(last, own.last) : isLessComplete(own.last, last),
+  );
+  if (winner !== undefined)
+    return refusal(
+      `${nameOf(winner)} is being forced, too, and its log is at least as complete. ${ADD_THERE}`,
+    );
+  const best = rankSurvivors(members).find(({ last }) => isLessComplete(own.last, last));
+  if (best !== undefined) {
+    const ends = `it ends with ${entryText(best.last)}, and this member's with ${entryText(own.last)}`;
+    return refusal(
+      `${nameOf(best)} has a more complete log: ${ends}. Remove the flag here. If no leader is elected then, force that member`,
+    );
   }
-  if (best !== null) {
-    const ends = `it ends with ${entryText(end)}, and this member's with ${entryText(last)}`;
-    return `${nameOf(best)} has a more complete log: ${ends}. Remove the flag here. If no leader is elected then, force that member`;
-  }
-  const unknown = answers.find((answer) => answer.last === null);
-  if (unknown === undefined) return null;
-  return `${nameOf(unknown)} is running, and its log cannot be read from here. Compare both directories with "raftkv inspect"`;
+  const unknown = peers.find((peer) => peer.kind === "starting" && peer.hasFiles);
+  if (unknown !== undefined)
+    return refusal(
+      `the member at ${unknown.address} is running, and its log cannot be read from here. Compare both directories with "raftkv inspect"`,
+    );
+  return { kind: rivals.length > 0 ? "askAgain" : "allow" };
 }
 
-/** Returns what shows that the cluster goes on without server `id`; null if nothing does. */
-function signOfLife(id: MemberId, answers: readonly Answer[]): string | null {
-  const leader = answers.find(({ status }) => status?.role === "leader");
+/** Returns what shows that the cluster goes on without server `ownId`; null if nothing does. */
+function signOfLife(ownId: MemberId, members: readonly Answer[]): string | null {
+  const leader = members.find(isLeading);
   if (leader !== undefined) return `${nameOf(leader)} leads the cluster`;
-  const follower = answers.find(({ status }) => (status?.leaderId ?? id) !== id);
-  if (follower !== undefined) return `${nameOf(follower)} follows server ${follower.status?.leaderId}`;
-  const voting = answers.flatMap(({ status }) => (status === null || status.abstains ? [] : [status]));
-  const ids = new Set(voting.map((status) => status.id));
-  const canElect = voting.some(({ members }) => members.length > 0 && hasMajority(votersOf(members), ids));
+  const follower = members.find(({ leaderId }) => (leaderId ?? ownId) !== ownId);
+  if (follower !== undefined) return `${nameOf(follower)} follows server ${follower.leaderId}`;
+  const voting = members.filter(({ mayVote }) => mayVote);
+  const ids = new Set(voting.flatMap(({ id }) => id ?? []));
+  const canElect = voting.some((each) => each.members.length > 0 && hasMajority(votersOf(each.members), ids));
   return canElect ? `a majority of the voters is running (servers ${[...ids].join(", ")})` : null;
 }
 
-function nameOf({ address, status }: Answer): string {
-  return `${status === null ? "the member" : `server ${status.id}`} at ${address}`;
+function refusal(why: string): ForceVerdict {
+  return { kind: "refuse", why };
 }
 
-function entryText({ index, term }: SnapshotPosition): string {
-  return `entry ${index} of term ${term}`;
+function nameOf({ address, id }: Answer): string {
+  return `${id === null ? "the member" : `server ${id}`} at ${address}`;
 }
 
-/** Asks the other members, and those that only they list: the survivor may have missed a change of the members. */
-async function askOthers(caller: Caller, former: FormerCluster): Promise<readonly Answer[]> {
-  const asked = new Set<string>();
-  const askAll = async (members: Configuration): Promise<readonly Answer[]> => {
-    const listed = members.filter(({ id }) => id !== caller.id).map((each) => caller.addresses.reached(each));
-    const addresses = [...new Set(listed).difference(asked)];
-    if (addresses.length === 0) return [];
-    for (const address of addresses) asked.add(address);
-    const outcomes = await Promise.all(addresses.map((address) => askPatiently(caller, former, address)));
-    const answers = outcomes.filter((answer) => answer !== null);
-    return [...answers, ...(await askAll(answers.flatMap(({ status }) => status?.members ?? [])))];
-  };
-  return askAll(former.others);
-}
-
-/** As `ask`, but repeats it while the address is silent: the member may be paused, or its machine busy. */
-async function askPatiently(caller: Caller, former: FormerCluster, address: string): Promise<Answer | null> {
-  const { clock } = caller.authenticator.dialer.network;
-  const endMs = clock.nowMs() + ANSWER_TIMEOUT_MS;
-  while (clock.nowMs() < endMs) {
-    const askedMs = clock.nowMs();
-    const answer = await ask(caller, former, address);
-    if (answer !== null || clock.nowMs() - askedMs < SILENCE_MS) return answer;
-  }
-  return null;
-}
-
-/** Resolves to null unless a server with data of the cluster answers. */
-async function ask(
-  { id, authenticator }: Caller,
-  former: FormerCluster,
-  address: string,
-): Promise<Answer | null> {
-  const { clusterId } = former;
-  const { dialer, asServer } = authenticator;
-  const files: FileSource = async (name, offset) =>
-    (await callOnce(asServer, address, "ReadFile", { clusterId, name, offset }, ANSWER_TIMEOUT_MS)).data;
-  const endOfFiles = (): Promise<SnapshotPosition | null> => readLogEnd(files).catch(nullIfExpected);
-  const [status, file] = await Promise.all([
-    askStatus(dialer, address, ANSWER_TIMEOUT_MS),
-    files(STATE_FILE, 0).catch(expectedError),
-  ]);
-  if (status instanceof RaftKvError || status.role === "waiting") {
-    // A member that waits for a rebuild has no status, but supplies its files.
-    const hasFiles = !(file instanceof RaftKvError) || file.code === "permissionDenied";
-    if (hasFiles) return { address, status: null, last: await endOfFiles(), hasForced: false };
-    if (!(status instanceof RaftKvError) || waitsForOf(status) === null) return null;
-    const intent = await askIntent(authenticator, address, clusterId);
-    // A stale name may lead back to the caller.
-    if (intent !== null && intent.id !== id) {
-      const answer = { address, status: null, last: intent.last, hasForced: intent.state === "decided" };
-      return intent.state === "asking" ? { ...answer, rivalId: intent.id } : answer;
-    }
-  }
-  if (status instanceof RaftKvError || status.clusterId !== clusterId) {
-    const peer = await callOnce(asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS).catch(nullIfExpected);
-    const hasForced = peer?.formerClusters?.includes(clusterId) === true;
-    return hasForced ? { address, status: null, last: null, hasForced } : null;
-  }
-  // Releases before 0.5 report no term of the last entry, and the earliest supply no files. Then the length decides.
-  const term = status.lastLogTerm ?? (await endOfFiles())?.term ?? former.last.term;
-  return { address, status, last: { index: status.lastLogIndex, term }, hasForced: false };
-}
-
-/** Resolves to null unless a member of the cluster is being forced at `address`. */
-export async function askIntent(
-  { asServer }: Authenticator,
-  address: string,
-  clusterId: string,
-): Promise<ForceIntent | null> {
-  const request = { clusterId, name: FORCE_INTENT };
-  const reply = await callOnce(asServer, address, "ReadFile", request, ANSWER_TIMEOUT_MS).catch(
-    nullIfExpected,
-  );
-  return JSON.parse(firstRecordOf(reply?.data ?? null) ?? "null") as ForceIntent | null;
+function entryText({ index, term }: LogEnd): string {
+  return term === undefined ? `entry ${index}` : `entry ${index} of term ${term}`;
 }

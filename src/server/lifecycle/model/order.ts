@@ -38,17 +38,9 @@ export function parseOrder(text: string): Order | null {
 }
 
 export function orderText(order: Order): string {
-  return `${targetText(order)}:${order.kind === "force" ? `force:${survivorText(order)}` : order.kind}`;
-}
-
-/** Returns the value of --replace-cluster. */
-export function targetText({ clusterId, term }: Target): string {
-  return term === null ? clusterId : `${clusterId}@${term}`;
-}
-
-/** Returns the value of --survivor. */
-export function survivorText({ survivor, lost }: ForceOrder): string {
-  return lost.length === 0 ? survivor : `${survivor}:${lost.join("+")}`;
+  const target = order.term === null ? order.clusterId : `${order.clusterId}@${order.term}`;
+  if (order.kind !== "force") return `${target}:${order.kind}`;
+  return `${target}:force:${order.survivor}${order.lost.length === 0 ? "" : `:${order.lost.join("+")}`}`;
 }
 
 /** Returns the lowest TERM that an order for the cluster may have, after the order `refused` has met a leader. */

@@ -4,6 +4,8 @@
  * An empty member cannot tell a first installation from a lost volume whose peers are down, and a signal does not tell a resize from a
  * restart. So a platform, such as Kubernetes, supplies the wanted size and a record of the cluster.
  */
+import { parseHostAndPort } from "../../../base/config/peers.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 
 export interface PeerName {
   readonly name: string;
@@ -62,4 +64,38 @@ export interface AutoJoin {
   readonly platform: Platform | null;
   /** From --replace-cluster, in the syntax of `PlatformView.order`. */
   readonly order: string;
+}
+
+/** Returns the members of a pattern with the ordinals from `first` to below `end`. */
+export function peersBetween(peers: PeerList, first: number, end: number): readonly PeerName[] {
+  const length = Math.min(end - first, MAX_MEMBERS);
+  return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
+}
+
+/** Returns null without a pattern, and for a name that does not match it. */
+export function peerNamed(peers: PeerList, name: string): PeerName | null {
+  const candidates = numbersIn(name).map((ordinal) => peers.at(ordinal));
+  return candidates.find((peer) => peer?.name === name) ?? null;
+}
+
+/** Returns every number that a part of the text spells, because a pattern can have digits beside {n}, as in 10.0.0.1{n}. */
+export function numbersIn(text: string): readonly number[] {
+  return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
+    Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
+  );
+}
+
+/** Returns a member's name in an order. All members must agree on it, so one that no list has is named by its address. */
+export function nameInOrder({ peers }: AutoJoin, wanted: readonly PeerName[], address: string): string {
+  const ordinal = peers.ordinalOf(address);
+  const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);
+  return peer?.name ?? address.replaceAll(":", "_");
+}
+
+/** Reverses `nameInOrder`. Returns null for any other name. */
+export function addressNamed({ peers }: AutoJoin, wanted: readonly PeerName[], name: string): string | null {
+  const peer = wanted.find((each) => each.name === name) ?? peerNamed(peers, name);
+  if (peer !== null) return peer.address;
+  const address = name.startsWith("[") ? name.replaceAll("_", ":") : name.replace(/_(?=\d+$)/, ":");
+  return parseHostAndPort(address) === null ? null : address;
 }

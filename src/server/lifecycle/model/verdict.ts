@@ -1,85 +1,127 @@
-/** Decides from a census whether an order may act (B9), and which one to advise. Pure. */
-import { firstValidTerm, type Order } from "./order.ts";
-import { votersOf } from "../../../engine/raft/configuration.ts";
-import { hasMajority } from "../../../engine/raft/quorum.ts";
-import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
-import type { Census, Counted, Holder } from "../../membership/recovery/census.ts";
+/** Decides whether an order may act (B9), and what to advise instead. */
+import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
+import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
+import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
+import { type Holder, type Presence, holdersAmong } from "./facts.ts";
+import { type Order, firstValidTerm } from "./order.ts";
+import { type Scene, VOID } from "./scene.ts";
+import type { Advice, CountedMember, Remedy } from "./step.ts";
 
-export const VOID = "it is void, because the cluster has had a leader since. Remove it";
+/** An election takes less. */
+export const LEADERLESS_MS = 5000;
+/** Most partitions end sooner. Until then, no order is advised that could cut off a majority which still serves. */
+export const PARTITION_MS = 20_000;
 
 export interface Objection {
+  readonly kind: "goesOn" | "silence" | "betterData";
   readonly why: string;
-  /** Whether only answers are missing. */
-  readonly isSilence?: true;
 }
 
 /** Returns null if the order may act. Only without a platform does a restore or a fresh start set the files of a minority aside. */
-export function objectionToOrder(order: Order, census: Census, hasPlatform: boolean): Objection | null {
-  const holders = holdersOf(census);
-  if (holders.some(({ last }) => last.term > (order.term ?? Infinity))) return { why: VOID };
-  if (canGoOn(census)) return { why: "the cluster has a leader, or a majority of its voters is running" };
+export function objectionToOrder(order: Order, { members, intent, self }: Scene): Objection | null {
+  const holders = survivorsAmong(members);
+  if (holders.some((holder) => hasOutlived(holder, order))) return { kind: "goesOn", why: VOID };
+  if (canGoOn(members))
+    return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
   const lost = order.kind === "force" ? order.lost : [];
-  const unknown = silentOf(census).filter((name) => !lost.includes(name));
+  const unknown = namesOfSilent(members.filter((member) => member !== self)).filter(
+    (name) => !lost.includes(name),
+  );
   if (unknown.length > 0)
     return {
+      kind: "silence",
       why: `silence does not prove that the files of ${unknown.join(", ")} are lost`,
-      isSilence: true,
     };
+  if (order.kind !== "force") {
+    const usable = holders.find(({ needsForce }) => !needsForce);
+    if (intent.platform === null || usable === undefined) return null;
+    return { kind: "betterData", why: `${usable.name} still has files of the cluster` };
+  }
   const [best] = holders;
-  if (order.kind !== "force")
-    return hasPlatform && best !== undefined ? { why: `${best.name} still has files of the cluster` } : null;
   const survivor = holders.find(({ name }) => name === order.survivor);
   if (survivor === undefined || best === undefined)
-    return { why: `${order.survivor} has no files of the cluster` };
-  return endsBefore(survivor.last, best.last) ? { why: `${best.name} has a more complete log` } : null;
+    return { kind: "betterData", why: `${order.survivor} has no files of the cluster` };
+  if (!isLessComplete(survivor.last, best.last)) return null;
+  return { kind: "betterData", why: `${best.name} has a more complete log` };
 }
 
-export type Remedy = Order | { readonly kind: "scale"; readonly size: number };
+/** Returns whether a member has an entry of a leader that was elected after the order was advised. */
+export function hasOutlived({ last }: Holder, { term }: Order): boolean {
+  return (last.term ?? 0) > (term ?? Infinity);
+}
 
-/** Returns what would give the cluster a leader; null if it needs nothing, or only members that are silent can tell. */
-export function remedyFor(
-  clusterId: string,
-  census: Census,
-  wantedSize: number,
-  refused: string,
-): Remedy | null {
-  if (canGoOn(census) || wantedSize === 0) return null;
-  const holders = holdersOf(census);
-  const [best] = holders;
-  const lost = silentOf(census);
-  const term = Math.max(firstValidTerm(clusterId, refused), ...holders.map((each) => each.term));
-  if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
-  const voters = census.filter(({ address }) =>
-    best.members.some((each) => each.voter && each.address === address),
+/** Returns what to tell the operator of a cluster without a leader. */
+export function adviceFor(scene: Scene): Advice {
+  const { order, members, clusterId, given } = scene;
+  const objection = order && objectionToOrder(order, scene);
+  const advice = { clusterId, order: given, members, mayServeElsewhere: mayServeElsewhere(members) };
+  const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
+  // The survivor starts again to carry its order out, and does not answer meanwhile.
+  const isRestarting =
+    order?.kind === "force" && actor !== undefined && isSilent(actor) && scene.leaderlessMs < PARTITION_MS;
+  if (order !== null && actor !== undefined && (objection === null || isRestarting || isBusy(order, actor)))
+    return { ...advice, objection: "", remedy: { kind: "awaitMember", name: actor.name } };
+  return { ...advice, objection: objection?.why ?? scene.whyInvalid, remedy: remedyFor(scene) };
+}
+
+function mayServeElsewhere(members: readonly CountedMember[]): boolean {
+  const voters = votersAmong(members);
+  return voters.length > 0 && voters.filter(isSilent).length >= majority(voters.length);
+}
+
+function isBusy(order: Order, actor: CountedMember): boolean {
+  return order.kind === "force" && actor.kind === "starting";
+}
+
+/** Returns null if the cluster needs nothing, or only members that are silent can tell what it needs. */
+function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene): Remedy | null {
+  const wantedSize = survey.view?.wantedSize ?? Infinity;
+  if (canGoOn(members) || wantedSize === 0) return null;
+  const holders = holdersAmong(members);
+  const refusals = [refused, ...holders.map(({ refusedOrder }) => refusedOrder)];
+  const term = Math.max(
+    ...refusals.map((text) => firstValidTerm(clusterId, text)),
+    ...holders.map((each) => each.term),
   );
+  const [best] = survivorsAmong(members);
+  const lost = namesOfSilent(members);
+  if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
+  const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
+  if (mayServeElsewhere(members) && leaderlessMs < PARTITION_MS) return null;
   return { kind: "force", clusterId, term, survivor: best.name, lost };
 }
 
-export function silentOf(census: Census): readonly string[] {
-  return census.filter(({ kind }) => kind === "silent").map(({ name }) => name);
+/** Returns whether nothing is known about the files at an address. */
+export function isSilent({ kind }: Presence): boolean {
+  return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-/** Returns the most complete log first. Among equal logs, a member that can vote has the better files. */
-function holdersOf(census: Census): readonly (Counted & Holder)[] {
-  return census
-    .filter((each) => each.kind === "holder")
-    .toSorted(
-      (a, b) =>
-        b.last.term - a.last.term ||
-        b.last.index - a.last.index ||
-        Number(a.votesAs === null) - Number(b.votesAs === null),
-    );
+export function namesOfSilent(members: readonly CountedMember[]): readonly string[] {
+  return members.filter(isSilent).map(({ name }) => name);
+}
+
+/** Returns the members that can be forced, the best one first. */
+export function survivorsAmong(members: readonly CountedMember[]): readonly (CountedMember & Holder)[] {
+  return rankSurvivors(holdersAmong(members).filter(({ isBlank }) => !isBlank));
+}
+
+/** Returns whether the members that answer have a leader or can elect one, without the member named `absent`. */
+export function canGoOn(members: readonly CountedMember[], absent: string | null = null): boolean {
+  const present = holdersAmong(members).filter(({ name }) => name !== absent);
+  if (absent === null && present.some(({ leaderId }) => leaderId !== null)) return true;
+  const voting = new Set(present.flatMap(({ id, mayVote }) => (mayVote && id !== null ? id : [])));
+  const configuration = configurationAmong(members);
+  return configuration.length > 0 && hasMajority(votersOf(configuration), voting);
 }
 
 /** Only the most complete log counts, because an old volume may list the members of long ago. */
-function canGoOn(census: Census): boolean {
-  const holders = holdersOf(census);
-  const voting = new Set(holders.flatMap(({ votesAs }) => votesAs ?? []));
-  const members = holders.find((each) => each.members.length > 0)?.members;
-  return (
-    holders.some(({ hasLeader }) => hasLeader) ||
-    (members !== undefined && hasMajority(votersOf(members), voting))
-  );
+function configurationAmong(members: readonly CountedMember[]): Configuration {
+  return survivorsAmong(members).find((holder) => holder.members.length > 0)?.members ?? [];
+}
+
+function votersAmong(members: readonly CountedMember[]): readonly CountedMember[] {
+  const voters = configurationAmong(members).filter(({ voter }) => voter);
+  return members.filter(({ address }) => voters.some((voter) => voter.address === address));
 }

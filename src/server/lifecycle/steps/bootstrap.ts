@@ -29,7 +29,6 @@ import { memberOf, type Configuration } from "../../../engine/raft/configuration
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
-import type { BootstrapArgs, ServerStatus } from "../../../net/wire/wire.ts";
 import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
 import type { RestoreSource } from "../../../backup/restore-source.ts";
 import { isServerData, serverFiles } from "../../../engine/storage/server-files.ts";
@@ -41,11 +40,11 @@ import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { isStranger } from "../../../net/meant-cluster.ts";
-import { ClaimListener, isMisdirected } from "../facts/callers.ts";
 import type { Identity } from "../../../engine/storage/identity.ts";
-import type { Origin, NewCluster } from "../../options.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { askSituation, noFilesAdvice } from "../next-step.ts";
+import type { BootstrapArgs, ServerStatus } from "../../../../proto/raft.ts";
+import { EMPTY_ORIGIN, type NewCluster } from "../model/intent.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -58,7 +57,12 @@ const WHY_ALL =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
-export const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+/** How a server that gives way to a running cluster hears of one (facts/callers.ts). */
+interface Calls {
+  readonly handlers: Partial<Handlers<"KeyValueStore">>;
+  /** Returns whether a cluster has called. Its id may still arrive, but no new cluster may begin. */
+  readonly isHeld: () => boolean;
+}
 
 /**
  * Creates the server's files as soon as all members are running, this server among them.
@@ -66,14 +70,19 @@ export const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
  * started with other flags; "unavailable" when `stop` is aborted; "io" when the port is in use or a file cannot be
  * written; "diskFull".
  */
-export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
+export async function bootstrap(
+  server: NewServer,
+  cluster: NewCluster,
+  stop: AbortSignal,
+  calls: Calls | null = null,
+): Promise<void> {
   await checkDisk(server);
   const {
     origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN,
     clusterId = server.system.randomId(),
   } = cluster;
   await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
-  const waiting = new WaitingServer(server, cluster, backup);
+  const waiting = new WaitingServer(server, cluster, backup, calls);
   await holdingPort(
     server,
     () => waiting.untilCreated(stop, clusterId),
@@ -148,8 +157,7 @@ class WaitingServer {
   /** The members and their origin, as text. */
   readonly #peers: string;
   readonly #log: Logger;
-  /** null: the server has no --auto-rejoin. */
-  readonly #claims: ClaimListener | null;
+  readonly #calls: Calls | null;
   /** null until the id of the cluster is known. */
   #creation: Promise<void> | null = null;
   /** As of the last log line. */
@@ -159,7 +167,7 @@ class WaitingServer {
   #listedSinceMs: number | null = null;
   #advice: string = WHY_ALL;
 
-  constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null) {
+  constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null, calls: Calls | null) {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
@@ -172,12 +180,7 @@ class WaitingServer {
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
-    this.#claims =
-      server.options?.autoRejoins === true
-        ? new ClaimListener(server.system.clock, (claim) =>
-            isMisdirected(server, memberOf(members, server.id), claim),
-          )
-        : null;
+    this.#calls = calls;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }
@@ -196,10 +199,7 @@ class WaitingServer {
       if (isLowest || missing.length === 0) this.#listedSinceMs = null;
       else await this.#refuseIfListed();
       if (this.#creation !== null) return this.#creation;
-      // With other first members, a claim may come from the new cluster, just before its id.
-      if (isLowest) this.#claims?.refuseClaimed();
-      const mayCreate = isLowest && missing.length === 0;
-      if (mayCreate && (polled.length > 0 || this.#claims?.isUncalled(this.#yieldsToClaims) !== false)) {
+      if (isLowest && missing.length === 0 && this.#calls?.isHeld() !== true) {
         const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
@@ -233,16 +233,15 @@ class WaitingServer {
       answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
     );
     this.#searchAtMs = clock.nowMs() + SEARCH_MS;
-    if (this.#creation !== null || (listing.length === 0 && this.#claims?.isClaimed !== true)) return;
+    if (this.#creation !== null || listing.length === 0) return;
     this.#listedSinceMs ??= clock.nowMs();
     const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
     if (found !== undefined) throw this.#missedCluster(found.status.clusterId, found.member);
-    if (isOverdue) this.#claims?.refuseClaimed();
   }
 
   get #yieldsToClaims(): boolean {
-    return this.#claims !== null && this.#members.length === 1 && this.#backup === null;
+    return this.#calls !== null && this.#members.length === 1 && this.#backup === null;
   }
 
   get whyWaiting(): string {
@@ -253,9 +252,9 @@ class WaitingServer {
   async #logAbsent(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
     this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
-    const { id: own, authenticator } = this.#server;
+    const { id: own } = this.#server;
     const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
-    const situation = await askSituation(authenticator.dialer, running, own);
+    const situation = await askSituation(this.#server, running, own);
     this.#advice = situation === null ? WHY_ALL : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
     if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
     this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
@@ -267,7 +266,7 @@ class WaitingServer {
   /** Returns false if the server does not answer, or another one does. Throws if the cluster is running, or the flags differ. */
   #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
     if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
-    // With --auto-join, a server looks for a running cluster before it bootstraps.
+    // The server still looks for a running cluster.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedCluster(clusterId, member);
@@ -288,11 +287,6 @@ class WaitingServer {
   async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
     const { clusterId } = drawn;
     this.#server.system.secretFile.create(this.#server.secretPath);
-    const calledBy = this.#claims?.calledBy ?? null;
-    if (calledBy !== null)
-      this.#log.warn("another cluster has called this address: check the data directory and DNS", {
-        calledBy,
-      });
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
     return this.#create(drawn);
@@ -347,12 +341,13 @@ class WaitingServer {
   handlers(): Partial<Handlers<"KeyValueStore">> {
     const { id, secretPath } = this.#server;
     return {
-      ...this.#claims?.handlers(),
+      ...this.#calls?.handlers,
       CheckPeer: async () => ({ secretPath }),
       Status: async () => ({
         id,
         role: "waiting",
         peers: this.#peers,
+        ...(this.#calls?.isHeld() === true && { waitingAt: memberOf(this.#members, id)?.address ?? "" }),
         pid: process.pid,
         supportedVersion: SUPPORTED_VERSION,
       }),

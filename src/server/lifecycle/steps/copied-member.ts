@@ -22,8 +22,8 @@ import type { ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { ServerProcess } from "../../options.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
-import { callRoll, type RollCall } from "../model/roll-call.ts";
 import { mayNeedLogin } from "./saved-users.ts";
+import { type RollCall, callRoll } from "./roll-call.ts";
 
 /** Copies of several members end at different entries. If two older ones elected a leader, the newest would have another history (D5). */
 const ROLL_CALL_MS = 5000;

@@ -1,112 +1,132 @@
-/** What --force-new-cluster (server/lifecycle/facts/force-mark.ts) means for the start of the survivor, and for members that it has left behind. */
+/** Makes the survivor of a cluster that has lost its majority go on alone (storage/recovery/forced-cluster.ts), if the others allow it. */
+import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import type { Authenticator } from "../../../auth/identity.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
-import { nextPoll, type Clock } from "../../../engine/node/clock.ts";
-import type { Node } from "../../../engine/node/node.ts";
-import type { Member } from "../../../engine/raft/entry.ts";
-import { serverFiles } from "../../../engine/storage/server-files.ts";
-import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { hasDamagedState } from "../../../engine/storage/rebuild/damage.ts";
-import { takeLock } from "../../../engine/storage/server-storage.ts";
-import { probe } from "../../../net/probe.ts";
-import { ForceMark, forceNewCluster, type ForcedStart } from "../facts/force-mark.ts";
-import { checkPeer, sendClaim } from "../../../api/peer/peer-check.ts";
-import type { Addresses } from "../../../client/addresses.ts";
-import { offerIntent } from "../../membership/recovery/rival-forces.ts";
-import { createServer } from "./creation.ts";
-import type { NewServer } from "./new-server.ts";
-import type { Creation, ServerOptions } from "../../options.ts";
-import { LeftBehindError } from "../../../engine/storage/refusal.ts";
+import { ADVISED_BUMP } from "../../../client/health/advice.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import {
+  type ForcedCluster,
+  type FormerCluster,
+  forceServerStorage,
+} from "../../../engine/storage/recovery/forced-cluster.ts";
+import type { ForceMark } from "../facts/force-mark.ts";
+import { type Place, markFiles } from "../facts/own-files.ts";
+import { type ForceNotice, type Surveyor, takeSurvey } from "../facts/survey.ts";
+import { judgeForce } from "../model/force-guard.ts";
+import type { AutomaticIntent } from "../model/intent.ts";
 
-const POLL_MS = 1000;
-/** A leader asks at every so many polls. */
-const LEADER_POLLS = 5;
-const STATUS_TIMEOUT_MS = 1000;
+/** A member that takes longer counts as lost. */
+const ANSWER_TIMEOUT_MS = 10_000;
+const RIVAL_POLL_MS = 200;
 
-/** These begin with an empty directory. A conversion of other files has data to survive with. */
-const WITHOUT_OWN_DATA: ReadonlySet<Creation["kind"]> = new Set(["bootstrap", "join", "rejoin"]);
+const LOST_WRITES =
+  "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
 
-/**
- * Repeats an earlier refusal of the flag. A start without the flag ends the refusal here, because a damaged member may never get to open
- * its files. Rejects with RaftKvError "failedPrecondition".
- */
-export async function heedRefusal(
-  fs: FileSystem,
-  { stateDirectory, id, forced }: Pick<ServerOptions, "stateDirectory" | "id" | "forced">,
-): Promise<void> {
-  const mark = new ForceMark(fs, stateDirectory, id);
-  if (forced !== null) return mark.repeatRefusal();
-  const files = serverFiles(stateDirectory, id);
-  if ((await mark.refusal()) === "" || !fs.exists(files.lock)) return;
-  const lock = await takeLock(fs, files, id);
-  await mark.clear().finally(() => lock.release());
+const UNBUMPED_RISK =
+  "the revisions of lost writes will be used again for other writes. Watchers and caches that know them, such as those of " +
+  "Kubernetes, miss changes without an error. Restart all clients, or force with --bump-revision 1000000000 --mark-compacted";
+
+const LEFT_OUT =
+  "a transaction is left out, even if it was acknowledged. Later writes may have other revisions, and later transactions other outcomes";
+
+interface SurvivingServer extends Surveyor, Place {
+  readonly id: MemberId;
+  readonly log: Logger;
 }
 
-/** Prepares the files for a start with --force-new-cluster. Rejects as createServer and forceNewCluster. */
-export async function createOrForce(
-  server: NewServer & { readonly log: Logger },
-  creation: Creation | null,
-  { bump }: ForcedStart,
-  stop: AbortSignal,
+/** Shows `notice` to the other members, with its later changes. */
+export type Announce = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
+
+/** Rejects as forceServerStorage, and with RaftKvError "failedPrecondition" if the guard objects. Sets `mark` then, and after a success. */
+export async function forceNewCluster(
+  server: SurvivingServer,
+  mark: ForceMark,
+  bump: number,
+  clusterId: string,
+  announce: Announce | null,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
-  const mark = new ForceMark(fs, stateDirectory, id);
-  const bringsNoData = creation !== null && WITHOUT_OWN_DATA.has(creation.kind);
-  const files = serverFiles(stateDirectory, id);
-  const isDamaged = await hasDamagedState(fs, files);
-  if (bringsNoData && !isDamaged && !fs.exists(files.stateFile)) {
-    // The flags of a new member may be a copy of the survivor's.
-    log.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
-    await mark.set();
-    return createServer(server, creation, stop);
-  }
-  if (creation !== null && !(bringsNoData && isDamaged)) await createServer(server, creation, stop);
-  if (!mark.admitsFlag(log)) return;
-  await forceNewCluster(server, mark, bump, log, server.system.randomId(), (former, intent) =>
-    offerIntent(server, former, intent),
-  );
+  const check = async (former: FormerCluster): Promise<void> => {
+    const objection = await askGuard(server, former, announce);
+    if (objection !== null) await mark.refuse(objection);
+  };
+  const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
+  await mark.set();
+  logForced(log, forced, clusterId, "Remove --force-new-cluster, and add members with empty directories");
+  if (bump === 0) log.warn(UNBUMPED_RISK);
 }
 
-interface OldMember {
-  readonly clock: Clock;
-  readonly node: Pick<Node, "status">;
-  readonly addresses: Addresses;
-  readonly authenticator: Authenticator;
-  readonly clusterId: string;
-}
-
-/**
- * Rejects with RaftKvError "failedPrecondition" when another member has forced a new cluster (B7). Resolves when `stop` is aborted.
- * Members that return together would otherwise elect a leader, and serve old data to clients that still list them. A follower leaves
- * the question to its leader.
- */
-export async function untilClusterReplaced(server: OldMember, stop: AbortSignal): Promise<void> {
-  for (let polls = 0; !stop.aborted; polls += 1) {
-    const { id, leaderId, configuration } = server.node.status();
-    if (leaderId === null || (leaderId === id && polls % LEADER_POLLS === 0)) {
-      const others = configuration.filter((member) => member.id !== id);
-      await Promise.all(others.map((member) => refuseSurvivor(server, member)));
-    }
-    await nextPoll(server.clock, POLL_MS);
-  }
-}
-
-/** Any other server at the address of the member gets a claim (claims.ts). */
-async function refuseSurvivor(
-  { node, addresses, authenticator, clusterId }: OldMember,
-  member: Member,
+/** On a platform the files become pending, and the record decides between rivals. Rejects with RaftKvError. */
+export async function forceByOrder(
+  server: SurvivingServer,
+  { platform, self }: AutomaticIntent,
+  isCopy: boolean,
+  clusterId: string,
+  announce: Announce,
 ): Promise<void> {
-  const address = addresses.reached(member);
-  if ((await probe(authenticator.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other")
-    return;
-  const answer = await checkPeer(authenticator, address).catch(nullIfExpected);
-  if (answer?.formerClusters?.includes(clusterId) !== true) {
-    await sendClaim({ authenticator, addresses }, clusterId, node.status().configuration, member);
-    return;
+  const { fs, stateDirectory, id, log } = server;
+  const check = async (former: FormerCluster): Promise<void> => {
+    const objection = isCopy ? null : await askGuard(server, former, platform === null ? announce : null);
+    if (objection !== null) throw new RaftKvError("unavailable", objection);
+    if (platform !== null)
+      await markFiles(server, {
+        clusterId,
+        id,
+        standing: "pending",
+        replaces: former.clusterId,
+        forcedAt: former.last,
+      });
+  };
+  const forcing = { clusterId, bump: ADVISED_BUMP, check, ...(isCopy && { address: self.address }) };
+  const forced = await forceServerStorage(fs, stateDirectory, id, forcing);
+  logForced(log, forced, clusterId, "The other members join by themselves");
+}
+
+/** Resolves to why the force is refused, or to null, when no other member that is being forced can still win. */
+async function askGuard(
+  server: SurvivingServer,
+  former: FormerCluster,
+  announce: Announce | null,
+): Promise<string | null> {
+  const { id } = server;
+  const { clusterId, last, others } = former;
+  const notice: ForceNotice = { id, last, state: "asking" };
+  await announce?.(former, notice);
+  for (; ; await pause(server.authenticator.dialer.network.clock, RIVAL_POLL_MS)) {
+    const peers = await takeSurvey(server, {
+      members: others,
+      clusterId,
+      ownId: id,
+      timeoutMs: ANSWER_TIMEOUT_MS,
+      asks: "patiently",
+    });
+    const verdict = judgeForce({ clusterId, id, last }, peers);
+    if (verdict.kind === "askAgain") continue;
+    notice.state = verdict.kind === "refuse" ? "refused" : "decided";
+    return verdict.kind === "refuse" ? verdict.why : null;
   }
-  throw new LeftBehindError(
-    `the server at ${address} has replaced cluster ${clusterId} with --force-new-cluster, so this member stops. Its files may have ` +
-      "writes that the new cluster lacks",
-  );
+}
+
+function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
+  const { former, last, keys, revision, endedAlarms } = forced;
+  log.warn(`${LOST_WRITES} ${nextStep}`, {
+    survivor: former.own.id,
+    clusterId,
+    formerClusterId: former.clusterId,
+    removed: former.others.map((member) => member.id),
+    lastLogIndex: last.index,
+    keys,
+    revision,
+    ...(endedAlarms.length === 0 ? {} : { endedAlarms }),
+  });
+  if (forced.lostEnd !== null)
+    log.warn("the loss of the last writes of this server is accepted, and its log is set aside", {
+      lost: forced.lostEnd,
+    });
+  if (forced.stateDamage !== null)
+    log.warn("the state file was not used, because it does not fit the other files", {
+      why: forced.stateDamage,
+    });
+  for (const why of forced.leftOut) log.warn(LEFT_OUT, { why });
+  if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
 }

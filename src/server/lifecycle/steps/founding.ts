@@ -2,47 +2,69 @@
  * Begins a cluster on a platform (M8). One member creates pending files with a new cluster id, swaps the record, and only then runs.
  * So the record never names a cluster that had no files, and of two founders only one ever serves.
  */
+import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { NO_CLUSTER } from "../model/order.ts";
 import type { Identity } from "../../../engine/storage/identity.ts";
-import { listServers } from "../../../engine/storage/server-files.ts";
-import type { Beginning } from "../../../engine/storage/server-storage.ts";
+import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
 import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
+import type { ServerProcess } from "../../options.ts";
+import { markFiles } from "../facts/own-files.ts";
+import { type Facts, filesOf } from "../model/facts.ts";
+import type { AutomaticIntent, Origin } from "../model/intent.ts";
+import { NO_CLUSTER, type Order, orderText } from "../model/order.ts";
+import type { PeerName } from "../model/platform.ts";
 import { createOrLeaveNothing } from "./bootstrap.ts";
-import type { NewServer } from "./new-server.ts";
-import { markFiles, ownFiles, putAway, type Mark, type Place } from "../facts/own-files.ts";
-import type { PeerName, Platform, PlatformView } from "../model/platform.ts";
+import { type NewServer, checkDisk } from "./new-server.ts";
+import { logRestored, openBackup } from "./restoring.ts";
 
-/** Creates the pending files of a cluster of one, which is to replace cluster `replaces`, if any. Present files are put away. */
+/** Creates the pending files of a cluster of one. `inEmptyDirectory` puts present files away, and calls its argument. */
 export async function foundAlone(
-  server: NewServer,
+  server: NewServer & ServerProcess,
   { address }: PeerName,
-  replaces: string | null,
-  beginningOf: (identity: Identity) => Beginning = () => ({}),
+  order: Order | null,
+  { backupPath, archive, bump }: Origin,
+  inEmptyDirectory: (create: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
-  const { fs, stateDirectory, id, system } = server;
-  if ((await listServers(fs, stateDirectory)).length > 0) await putAway(server, await ownFiles(server));
+  const { id, system, options, log } = server;
+  const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
+  const clusterId = system.randomId();
   const identity: Identity = {
-    clusterId: system.randomId(),
+    clusterId,
     serverId: id,
     members: [{ id, address, voter: true }],
     ...NEW_CLUSTER,
     ...(replaces === null ? {} : { formerClusters: [replaces] }),
   };
-  await markFiles(server, { clusterId: identity.clusterId, id, standing: "pending", replaces });
-  await createOrLeaveNothing(server, identity, beginningOf(identity));
+  await checkDisk(server);
+  await using backup =
+    backupPath === null ? null : await openBackup(server, archive ?? backupPath, bump, options.stop);
+  await inEmptyDirectory(async () => {
+    await markFiles(server, {
+      clusterId,
+      id,
+      standing: "pending",
+      replaces,
+      ...(order && { order: orderText(order) }),
+    });
+    await createOrLeaveNothing(server, identity, backup === null ? {} : restoredBeginning(backup, identity));
+  });
+  if (backupPath !== null && backup !== null) logRestored(server, backupPath, backup, bump);
+  else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
 }
 
 /** Lets the record name the cluster of pending files. Rejects with RaftKvError if it has changed, or the outcome is unknown. */
 export async function recordCluster(
-  place: Place,
-  platform: Platform,
-  { record, order }: PlatformView,
-  { clusterId, id, replaces }: Mark,
+  server: NewServer & ServerProcess,
+  intent: AutomaticIntent,
+  facts: Facts,
 ): Promise<void> {
+  const platform = defined(intent.platform, "only a platform has a record");
+  const { record, order } = defined(facts.survey?.view, "the platform has answered");
+  const { clusterId, id, replaces } = filesOf(facts);
   const former = replaces ?? (order === `${NO_CLUSTER}:restore` ? NO_CLUSTER : null);
   const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
   if (record?.clusterId !== clusterId && !(await platform.swap(record, { clusterId, replaced })))
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
-  await markFiles(place, { clusterId, id, standing: "new" });
+  await markFiles(server, { clusterId, id, standing: "new" });
+  server.log.info("recorded the new cluster", { clusterId });
 }

@@ -15,7 +15,6 @@ import { NO_LEADER } from "../../../client/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
 import type { ClientPort, Listening, ServerOptions } from "../../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../../engine/kv/cluster-version.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { OpenPorts, type OpenPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { System } from "../../system.ts";
@@ -27,6 +26,7 @@ import { pathsWhere } from "../../../net/methods.ts";
 import type { Journal } from "../../../api/journal/journal.ts";
 import { STARTING_REASON } from "../../../client/server-clients.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const STATUS_TARGET = "/v3/raftkv/Status";
 
@@ -54,11 +54,7 @@ export interface NewServer extends TlsPorts {
   readonly authority?: Authority;
   /** For the calls that are answered meanwhile. */
   readonly options?: PortPolicy &
-    Pick<
-      ServerOptions,
-      "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson"
-    > &
-    Partial<Pick<ServerOptions, "autoJoin">>;
+    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "intent" | "requestLimits" | "servesJson">;
 }
 
 /**

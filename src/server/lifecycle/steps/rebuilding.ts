@@ -36,7 +36,6 @@ import { refusedFile, withoutAdvice } from "../../../engine/storage/refusal.ts";
 import { listServers, type ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
 import type { ServerProcess } from "../../options.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
@@ -50,8 +49,9 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
 import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copied-member.ts";
-import { callRoll } from "../model/roll-call.ts";
 import { damagedAdvice, salvageAdvice } from "../../../client/health/advice.ts";
+import type { ServerStatus } from "../../../../proto/raft.ts";
+import { callRoll } from "./roll-call.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -63,11 +63,13 @@ const RETIRED =
 const WAITING =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
 /** Members with --auto-join ignore --force-new-cluster. */
-const BY_ORDER = "run the command that a member with intact files or an empty volume logs";
+const BY_ORDER = "run the command that the members log when they have no leader";
 
 export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
   readonly process: ServerProcess;
+  /** Called after each attempt that the other members could not complete. */
+  readonly onWaiting?: () => void;
 }
 
 /** Sets the files of an earlier incarnation aside, and gives the member new ones. */
@@ -129,7 +131,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) }, event);
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
   const advice =
-    process.options.autoJoin === null
+    process.options.intent.kind === "manual"
       ? damagedAdvice(files.stateDir, files.stateFile)
       : `If their files are lost for good, ${BY_ORDER}. ${salvageAdvice(files.stateFile)}`;
   const message = isRetired ? RETIRED : `${WAITING} ${advice}`;
@@ -145,6 +147,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       const obstacle = unanswered || failure;
       if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
+      server.onWaiting?.();
       const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
@@ -253,7 +256,7 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
     "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
-    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.autoJoin === null ? byFlags : BY_ORDER}`
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.intent.kind === "manual" ? byFlags : BY_ORDER}`
   );
 }
 

@@ -25,7 +25,6 @@ import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateOfIncarnation } from "../../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../../engine/storage/storage.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { probe, callOnce } from "../../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
@@ -39,6 +38,7 @@ import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { MIN_VOTERS } from "../../../client/health/advice.ts";
+import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;
 /** Enough for an election, if a majority of the cluster is running. */
@@ -57,6 +57,8 @@ export interface DamagedCluster {
   readonly clusterId: string;
   /** All voters, the lost server among them. */
   readonly members: Configuration;
+  /** The clusters that it has replaced, whose members then stop when they meet this server. */
+  readonly formerClusters?: readonly string[];
 }
 
 /**
@@ -69,7 +71,13 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
     const { identity, hardState } = await planRejoin(server, cluster);
-    await createServerStorage(fs, stateDirectory, identity, { hardState });
+    const { formerClusters = [] } = cluster;
+    await createServerStorage(
+      fs,
+      stateDirectory,
+      { ...identity, ...(formerClusters.length > 0 && { formerClusters }) },
+      { hardState },
+    );
   };
   // A leader with a damaged value sends no checkpoint until every member has answered, and may commit nothing before that (G11).
   await holdingPort(server, create, {
@@ -199,7 +207,7 @@ async function planByTerm(
 
 /** No majority has counted on a learner, so any number of voters can give it new files. With --auto-join, it gets its first ones so. */
 function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
-  return Boolean(options?.autoJoin) && memberOf(members, id)?.voter !== true;
+  return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;
 }
 
 /** Checks that every voter was asked, and that the server is still a member. */

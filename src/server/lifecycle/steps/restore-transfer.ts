@@ -6,7 +6,7 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
-import type { RestoreArgs } from "../../../net/wire/wire.ts";
+import type { RestoreArgs } from "../../../../proto/raft.ts";
 
 const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
@@ -95,6 +95,11 @@ export class RestoreReceiver {
       if (this.#transfer === null && this.#fs.exists(this.path))
         await removeFile(this.#fs, this.path, "neverUsed");
     });
+  }
+
+  /** Deletes a backup for any other order, and expects no new one. */
+  keepOnly(order: string): Promise<void> {
+    return this.expect(order === this.#order ? order : "");
   }
 
   /** Rejects with RaftKvError. */

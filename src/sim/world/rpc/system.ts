@@ -41,7 +41,7 @@ export function simulatedOptions(
   storage: Storage,
   urls: PeerUrls | null,
   onLog: LogReader = null,
-): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "creation" | "stop"> {
+): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "stop"> {
   return {
     ...DEFAULT_OPTIONS,
     system: simulatedSystem(network, owner, storage, onLog),

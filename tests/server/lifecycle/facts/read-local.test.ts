@@ -9,7 +9,11 @@ import {
 } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
-import { findAddedMember, findLostMember, serverIn } from "../../../../src/server/lifecycle/steps/locating.ts";
+import {
+  findAddedMember,
+  findLostMember,
+  serverIn,
+} from "../../../../src/server/lifecycle/steps/locating.ts";
 import { chooseStart, gatherFacts } from "../../../../src/server/lifecycle/model/decide.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 

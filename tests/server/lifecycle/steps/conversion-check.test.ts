@@ -5,7 +5,10 @@ import * as conversion from "../../../../src/server/lifecycle/steps/conversion.t
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { checkConversion, type CheckedDirectory } from "../../../../src/server/lifecycle/steps/conversion-check.ts";
+import {
+  checkConversion,
+  type CheckedDirectory,
+} from "../../../../src/server/lifecycle/steps/conversion-check.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { longTest } from "../../../long-test.ts";

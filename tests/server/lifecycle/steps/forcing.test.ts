@@ -5,7 +5,11 @@ import { createServerStorage } from "../../../../src/engine/storage/server-stora
 import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
 import { ForceMark } from "../../../../src/server/lifecycle/facts/force-mark.ts";
 import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
-import { createOrForce, heedRefusal, untilClusterReplaced } from "../../../../src/server/lifecycle/steps/forcing.ts";
+import {
+  createOrForce,
+  heedRefusal,
+  untilClusterReplaced,
+} from "../../../../src/server/lifecycle/steps/forcing.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";

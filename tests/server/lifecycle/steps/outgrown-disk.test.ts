@@ -1,5 +1,9 @@
 import { expect, test } from "bun:test";
-import { untilOutgrown, type Follower, type OtherVoter } from "../../../../src/server/lifecycle/steps/outgrown-disk.ts";
+import {
+  untilOutgrown,
+  type Follower,
+  type OtherVoter,
+} from "../../../../src/server/lifecycle/steps/outgrown-disk.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 
 const MIB = 2 ** 20;

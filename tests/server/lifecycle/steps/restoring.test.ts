@@ -4,7 +4,11 @@ import type { RestoreSource } from "../../../../src/backup/restore-source.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { openBackup, sameStateAdvice, logRestored } from "../../../../src/server/lifecycle/steps/restoring.ts";
+import {
+  openBackup,
+  sameStateAdvice,
+  logRestored,
+} from "../../../../src/server/lifecycle/steps/restoring.ts";
 import { memoryArchive, put, tenPuts, alter } from "../../../backup/archive/sample-archive.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { entriesOf } from "../../../engine/kv/machines.ts";

@@ -14,16 +14,14 @@
  * An ordinary election follows. A log that reaches all bounds gets every vote. A log that lacks a committed entry gets no majority, because
  * each majority has a member whose log or bound includes the entry (Raft §5.4.1).
  */
-import { remoteSource } from "../../../api/peer/member-files.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
-import type { Member, Term } from "../../../engine/raft/entry.ts";
+import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
-import { COPY_END, readFrom, readLatestState } from "../../../engine/storage/rebuild/file-source.ts";
-import { firstRecordOf } from "../../../engine/storage/text-record.ts";
-import { probe } from "../../../net/probe.ts";
-import type { ServerStatus } from "../../../net/wire/wire.ts";
 import type { NewServer } from "../steps/new-server.ts";
+import type { ServerStatus } from "../../../../proto/raft.ts";
+import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
+import { holdersAmong } from "../model/facts.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 /** A voter counts as running after this time. Until then, the silent ones may be starting together with it. */
@@ -52,18 +50,13 @@ export async function callRoll(
   clusterId: string,
   configuration: Configuration,
 ): Promise<RollCall> {
-  const asked = new Set([server.id]);
-  const answers: Answer[] = [];
-  const absent: Member[] = [];
-  const visit = async (member: Member): Promise<void> => {
-    if (!member.voter || asked.has(member.id)) return;
-    asked.add(member.id);
-    const answer = await ask(server, clusterId, member);
-    if (answer === null) absent.push(member);
-    else answers.push(answer);
-    await Promise.all((answer?.status?.members ?? []).map(visit));
-  };
-  await Promise.all(configuration.map(visit));
+  const query = { members: configuration, clusterId, ownId: server.id, timeoutMs: ANSWER_TIMEOUT_MS };
+  const peers = await takeSurvey(server, { ...query, asks: "votes" });
+  const listed = holdersAmong(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
+  const others = [...listed, ...configuration].filter(({ id, voter }) => voter && id !== server.id);
+  const voters = [...new Map(others.map((member) => [member.id, member])).values()];
+  const answers = voters.flatMap(({ id }) => answerOf(peers, clusterId, id) ?? []);
+  const absent = voters.filter(({ id }) => answerOf(peers, clusterId, id) === null);
   const bounds = answers.flatMap(({ bound }) => bound ?? []);
   const latest = bounds.reduce(later, ORIGIN);
   const voting = answers.filter(({ status, bound }) => isVoting(status) && bound !== null);
@@ -71,28 +64,23 @@ export async function callRoll(
     absent: absent.toSorted((a, b) => a.id - b.id),
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
-    bound: bounds.length === asked.size - 1 ? latest : null,
-    majorityBound: voting.length + 1 >= majority(asked.size) ? latest : null,
+    bound: bounds.length === voters.length ? latest : null,
+    majorityBound: voting.length + 1 >= majority(voters.length + 1) ? latest : null,
   };
 }
 
-async function ask(
-  { addresses, authenticator }: NewServer,
-  clusterId: string,
-  member: Member,
-): Promise<Answer | null> {
-  const address = addresses.reached(member);
-  using remote = remoteSource(authenticator.asServer, address, clusterId, ANSWER_TIMEOUT_MS);
-  // The state is read first, because an abstention ends when the log has grown.
-  const state = await readLatestState(remote.source);
-  if (state?.identity.serverId !== member.id || state.identity.clusterId !== clusterId) return null;
-  const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
-  const status = found.kind === "answered" ? found.status : null;
-  const last: SnapshotPosition | null =
+/** Returns null unless the voter has supplied its state file. */
+function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberId): Answer | null {
+  const peer = peers.find(
+    ({ saved }) => saved?.state.identity.serverId === id && saved.state.identity.clusterId === clusterId,
+  );
+  if (peer?.saved === undefined) return null;
+  const status = peer.status?.id === id && peer.status.clusterId === clusterId ? peer.status : null;
+  const last =
     status?.lastLogTerm === undefined
-      ? JSON.parse(firstRecordOf(await readFrom(remote.source, COPY_END)) ?? "null")
+      ? peer.saved.copyEnd
       : { index: status.lastLogIndex, term: status.lastLogTerm };
-  const { currentTerm, hasLostEnd, abstainsUntil } = state.hardState;
+  const { currentTerm, hasLostEnd, abstainsUntil } = peer.saved.state.hardState;
   const lost = hasLostEnd === true ? abstainsUntil : null;
   return { term: currentTerm, status, bound: last && later(last, lost ?? ORIGIN) };
 }

@@ -1,0 +1,296 @@
+/** Carries out the steps of a member that does not serve yet (model/step.ts). steps/ has the protocol of each. */
+import type { Handlers } from "../../api/rpc-server.ts";
+import { defined, unreachable } from "../../base/assert.ts";
+import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { ADVISED_BUMP } from "../../client/health/advice.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
+import { listServers } from "../../engine/storage/server-files.ts";
+import { planPlaceholderDb } from "../../etcd-files/member-directory.ts";
+import { callOnce } from "../../net/probe.ts";
+import type { Conversion, MemberOptions } from "../options.ts";
+import { fetchSecret } from "../shared-secret.ts";
+import { ForceMark } from "./facts/force-mark.ts";
+import { markFiles, putAway } from "./facts/own-files.ts";
+import { readLocal } from "./facts/read-local.ts";
+import { type Facts, filesOf } from "./model/facts.ts";
+import {
+  type BootstrapStep,
+  EMPTY_ORIGIN,
+  type JoinStep,
+  type Origin,
+  type RejoinStep,
+  automaticOf,
+  heedsClaims,
+} from "./model/intent.ts";
+import type { Order } from "./model/order.ts";
+import { isInUse } from "./model/own-presence.ts";
+import type { PeerName } from "./model/platform.ts";
+import type { Action } from "./model/step.ts";
+import { type StartingMember, firstIdOf } from "./starting-member.ts";
+import { bootstrap } from "./steps/bootstrap.ts";
+import { convert } from "./steps/conversion.ts";
+import { announceForce } from "./steps/force-notice.ts";
+import { type Announce, forceByOrder, forceNewCluster } from "./steps/forcing.ts";
+import { foundAlone, recordCluster } from "./steps/founding.ts";
+import { join } from "./steps/joining.ts";
+import { saveMark } from "./steps/marking.ts";
+import { type NewServer, checkDisk } from "./steps/new-server.ts";
+import { refuseStart } from "./steps/refusing.ts";
+import { rejoin } from "./steps/rejoin.ts";
+import { RestoreReceiver } from "./steps/restore-transfer.ts";
+import { openBackup } from "./steps/restoring.ts";
+
+const ADMIT_TIMEOUT_MS = 10_000;
+/** After a failed attempt at an order, which may have read all data. */
+const ORDER_RETRY_MS = 15_000;
+
+export class Actions {
+  readonly #member: StartingMember;
+  readonly #options: MemberOptions;
+  readonly #receiver: RestoreReceiver;
+  #failedOrder: { readonly text: string; readonly error: RaftKvError; readonly atMs: number } | null = null;
+
+  constructor(member: StartingMember) {
+    this.#member = member;
+    this.#options = member.options;
+    this.#receiver = new RestoreReceiver(member.options.system.fileSystem(), member.options.stateDirectory);
+  }
+
+  /** Rejects with RaftKvError, or with UsageError if the flags are wrong. */
+  async take(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+    const { stop } = this.#options;
+    switch (step.kind) {
+      case "convert":
+        return this.#convert(defined(this.#options.conversion, "the directory has files of etcd"));
+      case "join":
+        return this.#join(step, stop);
+      case "rejoin":
+        return this.#rejoin(step);
+      case "apply":
+        return this.#apply(step.clusterId, step.leader);
+      case "found":
+        return this.#found(step.order, facts);
+      case "record":
+        return recordCluster(this.#member.server(), automaticOf(facts.intent), facts);
+      case "force":
+        return this.#force(step.isCopy, facts);
+      case "putAway":
+        return this.#putAway(facts);
+      case "giveUp":
+      case "fence":
+      case "refuseOrder":
+        return saveMark(this.#member.server(), step, facts);
+      case "refuse":
+        return refuseStart(this.#member.server(), step, facts);
+      default:
+        return unreachable(step);
+    }
+  }
+
+  async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
+    const calls = heedsClaims(this.#options.intent)
+      ? { handlers: this.#member.callerHandlers(), isHeld }
+      : null;
+    await this.#create(step.id, (server) => bootstrap(server, step, stop, calls));
+  }
+
+  /** Returns the handlers that a waiting member needs for its steps. */
+  handlers(): Partial<Handlers<"KeyValueStore">> {
+    return {
+      Restore: async (args, call) => {
+        if (!this.#member.process().authenticator.isFromServer(call))
+          throw new RaftKvError("permissionDenied", "only a member's certificate may send a backup");
+        await this.#receiver.receive(args);
+        return {};
+      },
+    };
+  }
+
+  /** Deletes a backup that was sent for an order which the platform no longer has, or to an earlier process. */
+  async dropUnorderedBackup(facts: Facts): Promise<void> {
+    if (facts.survey?.view) await this.#receiver.keepOnly(givenOrder(facts));
+  }
+
+  async #convert(conversion: Conversion): Promise<void> {
+    const { intent, stop, stateDirectory } = this.#options;
+    const server = this.#member.server(conversion.serverId);
+    if (intent.kind === "manual" && intent.force !== null)
+      await new ForceMark(server.fs, stateDirectory, server.id).repeatRefusal();
+    await convert(server, conversion, stop);
+    await planPlaceholderDb(server.fs, stateDirectory);
+  }
+
+  async #join({ id, contacts, clusterId }: JoinStep, stop: AbortSignal): Promise<void> {
+    this.#logChoice(id, "join");
+    await this.#create(id, (server) => join(server, contacts, stop, clusterId));
+  }
+
+  async #rejoin(step: RejoinStep): Promise<void> {
+    const { intent, asksForRestore } = this.#options;
+    const { id, clusterId, members } = step;
+    const isVoter = memberOf(members, id) !== null;
+    this.#logChoice(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
+    await this.#create(id, async (server) => {
+      if (intent.kind === "automatic")
+        await markFiles(server, { clusterId, id, standing: isVoter ? "member" : "new" });
+      await rejoin(server, step);
+    });
+    if (asksForRestore && intent.kind === "manual") this.#member.process().incidents.restoreUndone("flag");
+  }
+
+  /** Logs a way into the cluster that the flags have not asked for (B4). A new learner has lost nothing, so its `way` is null. */
+  #logChoice(id: MemberId, way: "join" | "rejoin" | null): void {
+    const { intent, asksForRestore } = this.#options;
+    if (!heedsClaims(intent)) return;
+    const { log } = this.#member.process(id);
+    if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
+    if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
+  }
+
+  async #apply(clusterId: string, leader: string): Promise<void> {
+    const { name, url: peerUrl } = automaticOf(this.#options.intent).self;
+    const server = this.#member.server();
+    await checkDisk(server);
+    await fetchSecret(server, leader);
+    try {
+      await callOnce(
+        server.authenticator.asServer,
+        leader,
+        "Admit",
+        { clusterId, name, peerUrl },
+        ADMIT_TIMEOUT_MS,
+      );
+    } catch (error) {
+      const { code, message } = expectedError(error);
+      throw new RaftKvError(
+        code,
+        `the leader, which needs --auto-join too, has not added this member: ${message}`,
+      );
+    }
+    server.log.info("the leader has added this member as a learner", { clusterId });
+  }
+
+  async #found(order: Order | null, facts: Facts): Promise<void> {
+    const intent = automaticOf(facts.intent);
+    const { backupPath, bump } = intent.origin;
+    const found = (origin: Origin): Promise<void> => {
+      const id = firstIdOf(intent);
+      // The backup is opened before the present files are put away.
+      return foundAlone(this.#member.server(id), intent.self, order, origin, (create) =>
+        this.#create(id, create),
+      );
+    };
+    if (order === null) return found(intent.origin);
+    const text = givenOrder(facts);
+    if (order.kind !== "restore") return this.#attempt(text, () => found(EMPTY_ORIGIN));
+    if (backupPath === null) await this.#requireBackup(text, intent.self);
+    const origin = {
+      ...intent.origin,
+      backupPath: backupPath ?? this.#receiver.path,
+      bump: bump || ADVISED_BUMP,
+    };
+    await this.#attempt(text, () => found(origin)).finally(() =>
+      this.#receiver.expect("").catch(nullIfExpected),
+    );
+  }
+
+  async #requireBackup(order: string, { address }: PeerName): Promise<void> {
+    this.#repeatFailure(order);
+    await checkDisk(this.#member.server());
+    await this.#receiver.expect(order);
+    if (this.#receiver.isComplete) return;
+    const send = `raftkv snapshot restore ARCHIVE --to ${address} --order ${order} --tls DIRECTORY`;
+    throw new RaftKvError(
+      "unavailable",
+      `the backup has not arrived yet. The chart sends it: see the log of the container "restore", in the backup pod or in a Job. Without the chart, run "${send}"`,
+    );
+  }
+
+  async #force(isCopy: boolean, facts: Facts): Promise<void> {
+    const { intent } = facts;
+    const { id, condition } = filesOf(facts);
+    const server = this.#member.server(id);
+    const announce: Announce = (former, notice) => announceForce(server, former, notice, heedsClaims(intent));
+    const force = async (): Promise<void> => {
+      this.#member.beginChange();
+      if (condition === "retired")
+        server.log.warn(
+          "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
+        );
+      if (intent.kind === "automatic")
+        return forceByOrder(server, intent, isCopy, server.system.randomId(), announce);
+      const { bump } = defined(intent.force, "the operator has asked for a force");
+      const mark = new ForceMark(server.fs, server.stateDirectory, id);
+      await forceNewCluster(server, mark, bump, server.system.randomId(), announce);
+    };
+    return intent.kind === "automatic" ? this.#attempt(givenOrder(facts), force) : force();
+  }
+
+  async #putAway(facts: Facts): Promise<void> {
+    const own = filesOf(facts);
+    const server = this.#member.server();
+    const { backupPath, archive, bump } = automaticOf(facts.intent).origin;
+    // Only an order puts files in use away, and not for a backup that cannot be read.
+    if (isInUse(own) && backupPath !== null) {
+      await this.#attempt(givenOrder(facts), async () => {
+        const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
+        await backup[Symbol.asyncDispose]();
+      });
+    }
+    const directory = await putAway(server, own);
+    const { clusterId, id, standing } = own;
+    server.log.warn("this member has set its files aside, and joins anew", {
+      clusterId,
+      id,
+      standing,
+      directory,
+    });
+  }
+
+  /** Prepares the directory for the files of member `id`, which `create` writes. */
+  async #create(id: MemberId, create: (server: NewServer) => Promise<void>): Promise<void> {
+    const { intent, stateDirectory, hasPlaceholderDb } = this.#options;
+    const server = this.#member.server(id);
+    const { fs } = server;
+    this.#member.beginChange();
+    if (intent.kind === "automatic") {
+      // The new files may have another id than those whose creation was interrupted.
+      const local = await readLocal(server, intent);
+      if ((await listServers(fs, stateDirectory)).length > 0)
+        await putAway(server, local.kind === "files" ? local : null);
+      await checkDisk(server);
+      if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
+    } else if (intent.force !== null) {
+      // The flags of a new member may be a copy of the survivor's.
+      await new ForceMark(fs, stateDirectory, id).ignoreWithoutData(server.log);
+    }
+    await create(server);
+    if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
+  }
+
+  async #attempt(order: string, act: () => Promise<void>): Promise<void> {
+    this.#repeatFailure(order);
+    try {
+      await act();
+    } catch (cause) {
+      const why = expectedError(cause).message;
+      const error = new RaftKvError(
+        "unavailable",
+        `the order ${order} has failed, and is tried again: ${why}`,
+      );
+      this.#failedOrder = { text: order, error, atMs: this.#options.system.clock.nowMs() };
+      throw error;
+    }
+  }
+
+  #repeatFailure(order: string): void {
+    const failed = this.#failedOrder;
+    if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + ORDER_RETRY_MS)
+      throw failed.error;
+  }
+}
+
+function givenOrder({ intent, survey }: Facts): string {
+  return survey?.view?.order || automaticOf(intent).order;
+}

@@ -1,0 +1,190 @@
+/** Gathers the facts for `decide`, and keeps those that outlast one round of the member's loop. */
+import { assert } from "../../../base/assert.ts";
+import { RaftKvError, expectedError } from "../../../base/errors.ts";
+import type { Clock } from "../../../engine/node/clock.ts";
+import { memberOf } from "../../../engine/raft/configuration.ts";
+import type { MemberOptions } from "../../options.ts";
+import { clustersAmong } from "../model/clusters.ts";
+import { contactsOf, recall, recallClaim } from "../model/contacts.ts";
+import { decide } from "../model/decide.ts";
+import {
+  type Facts,
+  type Local,
+  NOBODY_ASKED,
+  NOTHING_RECALLED,
+  type NoFiles,
+  type OwnFiles,
+  type Recalled,
+  type Survey,
+  type SurveyedPeer,
+  holdersAmong,
+  isLeading,
+  ownLog,
+} from "../model/facts.ts";
+import { parseOrder } from "../model/order.ts";
+import { isInUse, ownPresence } from "../model/own-presence.ts";
+import { type Platform, type PlatformView, peersBetween } from "../model/platform.ts";
+import type { Step } from "../model/step.ts";
+import { confirmLeader } from "../steps/joining.ts";
+import type { Callers } from "./callers.ts";
+import { type SurveyQuery, type Surveyor, takeSurvey } from "./survey.ts";
+
+const ANSWER_TIMEOUT_MS = 2000;
+/** A member with files starts and stops without its platform, so it waits only so long for it. */
+const PLATFORM_MS = 3000;
+
+export interface Decision {
+  readonly step: Step;
+  readonly facts: Facts;
+}
+
+type Wanted = Pick<Survey, "view" | "wanted" | "failure">;
+
+export class Observer {
+  readonly #options: MemberOptions;
+  readonly #surveyor: Surveyor;
+  readonly #callers: Callers;
+  readonly #clock: Clock;
+  #recalled: Recalled = NOTHING_RECALLED;
+  #waitingSinceMs: number | null = null;
+  #ledAtMs: number;
+
+  constructor(options: MemberOptions, surveyor: Surveyor, callers: Callers) {
+    this.#options = options;
+    this.#surveyor = surveyor;
+    this.#callers = callers;
+    this.#clock = options.system.clock;
+    this.#ledAtMs = this.#clock.nowMs();
+  }
+
+  /** Starts `Facts.waitedMs`, unless it runs. */
+  beginWaiting(): void {
+    this.#waitingSinceMs ??= this.#clock.nowMs();
+  }
+
+  /** Resolves to the next step, which is not "survey". */
+  async decide(local: Local): Promise<Decision> {
+    const unasked = this.decideWith(local, null);
+    if (unasked.step.kind !== "survey") return unasked;
+    assert(local.kind !== "etcd", "a conversion needs no survey");
+    return this.decideWith(local, await this.survey(local, await this.askWanted()));
+  }
+
+  decideWith(local: Local, survey: Survey | null): Decision {
+    const { intent } = this.#options;
+    const nowMs = this.#clock.nowMs();
+    if (survey !== null && intent.kind === "automatic") this.#recalled = recall(this.#recalled, survey);
+    if (this.#seesLeader(local, survey)) this.#ledAtMs = nowMs;
+    const facts: Facts = {
+      intent,
+      local,
+      survey,
+      recalled: this.#withCallers(),
+      waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
+      leaderlessMs: nowMs - this.#ledAtMs,
+    };
+    return { step: decide(facts), facts };
+  }
+
+  /** Reads the platform, or looks the founders up. */
+  async askWanted(): Promise<Wanted> {
+    const { intent } = this.#options;
+    if (intent.kind === "manual") return NOBODY_ASKED;
+    try {
+      if (intent.platform === null) return { view: null, wanted: await intent.peers.founders(), failure: "" };
+      const view = await readInTime(intent.platform, this.#clock);
+      return { view, wanted: peersBetween(intent.peers, 0, view.wantedSize), failure: "" };
+    } catch (error) {
+      return { view: null, wanted: [], failure: expectedError(error).message };
+    }
+  }
+
+  /** `changes` replace parts of the query of a member that does not serve. */
+  async survey(
+    local: NoFiles | OwnFiles,
+    wanted: Wanted,
+    changes: Partial<SurveyQuery> = {},
+  ): Promise<Survey> {
+    const { intent } = this.#options;
+    const answers = await takeSurvey(this.#surveyor, { ...this.#queryOf(local, wanted), ...changes });
+    if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
+    // On a platform nobody bootstraps, so a member that does not say where it waits is converting the files of etcd.
+    const peers = answers.map((answer): SurveyedPeer => {
+      const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
+      return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;
+    });
+    return { ...wanted, peers, isRemoved: local.kind === "files" && (await this.#isRemoved(local, peers)) };
+  }
+
+  #queryOf(local: NoFiles | OwnFiles, wanted: Wanted): SurveyQuery {
+    const { intent, contacts } = this.#options;
+    const recalled = this.#withCallers();
+    const own = local.kind === "files" && isInUse(local) ? local : null;
+    const query = { ownId: own?.id ?? null, timeoutMs: ANSWER_TIMEOUT_MS };
+    if (intent.kind === "manual") {
+      const all = [
+        ...(intent.rejoinsIfListed ? intent.addresses : []),
+        ...contacts,
+        ...(recalled.cluster?.addresses ?? []),
+      ];
+      const members = ownLog(local)?.members ?? [];
+      return {
+        ...query,
+        clusterId: own?.clusterId ?? "",
+        contacts: all,
+        members,
+        aliases: intent.addresses,
+        asks: "status",
+      };
+    }
+    const presence = ownPresence(intent, local, wanted.view);
+    const former = local.kind === "files" && local.replaces ? { clusterId: local.replaces } : null;
+    const meant = own ?? wanted.view?.record ?? former ?? recalled.cluster ?? parseOrder(intent.order);
+    return {
+      ...query,
+      clusterId: meant?.clusterId ?? "",
+      ownAddress: intent.self.address,
+      contacts: contactsOf(intent, local, wanted, recalled),
+      members: presence.kind === "holder" ? presence.members : [],
+      asks: "logs",
+    };
+  }
+
+  /** A deposed leader may not know that the member was added, and a removal can be undone until it is committed. */
+  async #isRemoved(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
+    const cluster = clustersAmong(peers).find(({ clusterId }) => clusterId === local.clusterId);
+    const leader = cluster?.members.find(({ address }) => address === cluster.leader);
+    if (!cluster || !leader || !isInUse(local) || memberOf(cluster.members, local.id) !== null) return false;
+    const confirmed = await confirmLeader(
+      this.#surveyor.authenticator,
+      local.clusterId,
+      leader.id,
+      leader.address,
+    );
+    return typeof confirmed !== "string" && memberOf(confirmed.status.members, local.id) === null;
+  }
+
+  #seesLeader(local: Local, survey: Survey | null): boolean {
+    const own = local.kind === "files" && isInUse(local) ? local : null;
+    if (own?.phase === "serving") return ownLog(own)?.leaderId !== null;
+    const meant = survey?.view?.record ?? own;
+    return holdersAmong(survey?.peers ?? []).some(
+      (peer) => isLeading(peer) && peer.clusterId === (meant ?? peer).clusterId,
+    );
+  }
+
+  #withCallers(): Recalled {
+    const claim = this.#callers.takeClaim();
+    if (claim !== null) this.#recalled = recallClaim(this.#recalled, claim);
+    return { ...this.#recalled, calledBy: this.#callers.calledBy };
+  }
+}
+
+/** Rejects with RaftKvError "unavailable". */
+export function readInTime(platform: Platform, clock: Clock): Promise<PlatformView> {
+  const late = Promise.withResolvers<never>();
+  const timer = clock.setTimer(PLATFORM_MS, () =>
+    late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_MS} ms`)),
+  );
+  return Promise.race([platform.read(), late.promise]).finally(() => timer.cancel());
+}

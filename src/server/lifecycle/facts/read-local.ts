@@ -1,0 +1,137 @@
+/**
+ * Reads a member's directory with all its marker files. Changes nothing.
+ *
+ *   raftkv-standing.json      how the files relate to their cluster (own-files.ts)
+ *   raftkv-refused-order      the last order that this member has made void, where no record does that
+ *   server_N.forced           the previous start was told to force a cluster (force-mark.ts)
+ *   server_N/damage-found     a running member has found damage
+ *   server_N/retired          the member has rejoined with other files
+ *   server_N/other-history    the cluster that goes on has another history. The file has the reason, or is empty
+ *   server_N/claimed          another cluster lists this address
+ *
+ * server_N/corrupt makes every reader of the data fail, so it shows as damage that is beyond repair.
+ */
+import { RaftKvError, expectedError } from "../../../base/errors.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import type { Identity } from "../../../engine/storage/identity.ts";
+import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
+import { hasDamagedState, isMarkedDamaged, isMarkedRetired } from "../../../engine/storage/rebuild/damage.ts";
+import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
+import { readNamed } from "../../../engine/storage/recovery/log-recovery.ts";
+import { rankOfStopped, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
+import {
+  CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
+  type ServerFiles,
+  listServers,
+  serverFiles,
+} from "../../../engine/storage/server-files.ts";
+import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
+import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
+import { PeerHint } from "../../peer-hint.ts";
+import type { Condition, Holder, NoFiles, OwnFiles } from "../model/facts.ts";
+import { type Intent, heedsClaims } from "../model/intent.ts";
+import { ForceMark } from "./force-mark.ts";
+import { type Place, earlierCluster, markOf } from "./own-files.ts";
+import { holderOf } from "./survey.ts";
+
+export const REFUSED_ORDER_FILE = "raftkv-refused-order";
+
+/** Reads only small files, unless the state file is damaged. Rejects with RaftKvError if they cannot be read, or are foreign. */
+export async function readLocal(place: Place, intent: Intent): Promise<NoFiles | OwnFiles> {
+  const { fs, stateDirectory } = place;
+  const isAutomatic = intent.kind === "automatic";
+  const refusedOrder = isAutomatic ? await readText(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`) : "";
+  const id = (isAutomatic ? null : intent.id) ?? (await serverIn(fs, stateDirectory));
+  const files = id === null ? null : serverFiles(stateDirectory, id);
+  const isStateDamaged = files !== null && (await hasDamagedState(fs, files));
+  if (files === null || (!isStateDamaged && !fs.exists(files.stateFile)))
+    return { kind: "empty", refusedOrder, earlier: isAutomatic ? await earlierCluster(place) : null };
+  const identity = isStateDamaged ? await recoverIdentity(fs, files, intent) : await readIdentity(fs, files);
+  const { clusterId, members, formerClusters = [], yieldsToClaims = false } = identity;
+  const { serverId } = files;
+  const hinted = await new PeerHint(fs, files.directory, clusterId).read();
+  return {
+    ...(isAutomatic
+      ? await markOf(place, clusterId, serverId)
+      : { clusterId, id: serverId, standing: "member" }),
+    kind: "files",
+    refusedOrder,
+    condition: conditionOf(fs, files, intent, isStateDamaged),
+    lastForce: await new ForceMark(fs, stateDirectory, serverId).outcome(),
+    listed: [...members.map(({ address }) => address), ...hinted],
+    formerClusters,
+    yieldsToClaims,
+    log: "unread",
+    phase: "closed",
+  };
+}
+
+function conditionOf(fs: FileSystem, files: ServerFiles, intent: Intent, isStateDamaged: boolean): Condition {
+  if (fs.exists(`${files.directory}/${OTHER_HISTORY_MARK}`)) return "forked";
+  if (heedsClaims(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
+  if (isMarkedRetired(fs, files)) return "retired";
+  return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
+}
+
+async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise<Identity> {
+  const bytes = await readNamed(fs, stateFile);
+  return (decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes)).identity;
+}
+
+/** Reads the whole log, which a manual intent leaves to the repair. */
+async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<Identity> {
+  const { serverId } = files;
+  const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
+  return { serverId, clusterId: found?.clusterId ?? "", members: found?.configuration ?? [] };
+}
+
+/** Resolves to "" if the file does not exist. */
+export async function readText(fs: FileSystem, path: string): Promise<string> {
+  return fs.exists(path) ? Buffer.from((await fs.readFile(path)) ?? []).toString() : "";
+}
+
+/** Reads all files as a force would. Rejects with RaftKvError if that fails for another reason than damage. */
+export async function examineLog(
+  { fs, stateDirectory }: Place,
+  { id, condition, phase }: OwnFiles,
+): Promise<Holder | "unreadable"> {
+  const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(expectedError);
+  if (stopped instanceof RaftKvError) {
+    if (stopped.code === "corruption" || condition === "beyondRepair") return "unreadable";
+    throw stopped;
+  }
+  const { identity, hardState, last, configurations, segments } = stopped;
+  await closeSegments(segments);
+  const holder = holderOf({
+    id,
+    clusterId: identity.clusterId,
+    role: "follower",
+    term: hardState.currentTerm,
+    lastLogIndex: last.index,
+    lastLogTerm: last.term,
+    abstains: hardState.abstainsUntil !== null,
+    members: configurations[0] ?? [],
+    // The upper bound is enough until the files are open.
+    configurationIndex: last.index,
+  });
+  const rank = rankOfStopped(stopped);
+  return { ...holder, ...rank, mayVote: rank.mayVote && condition === "intact" && phase !== "repairing" };
+}
+
+/** Returns the id of the server whose files are in the directory; null if there are none. */
+export async function serverIn(fs: FileSystem, directory: string): Promise<MemberId | null> {
+  const [id, ...otherIds] = await listServers(fs, directory);
+  if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
+    return id;
+  const [identity, ...others] = await readIdentities(fs, directory);
+  if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
+    const how = 'start it with "raftkv", or use --restore with an empty --data-dir';
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory} has a cluster whose addresses are in config.ini: ${how}`,
+    );
+  }
+  return identity?.serverId ?? null;
+}

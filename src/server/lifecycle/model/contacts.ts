@@ -1,0 +1,70 @@
+/** Whom a member asks in a survey, and what it keeps of the answers. */
+import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import { clustersAmong } from "./clusters.ts";
+import { type NoFiles, type OwnFiles, type Recalled, type Survey, holdersAmong } from "./facts.ts";
+import type { AutomaticIntent } from "./intent.ts";
+import { parseOrder } from "./order.ts";
+import { isInUse } from "./own-presence.ts";
+import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
+
+/** Without a wanted size, so many names of a pattern are asked. */
+const USUAL_SIZE = 5;
+
+/** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
+export function contactsOf(
+  intent: AutomaticIntent,
+  local: NoFiles | OwnFiles,
+  { view, wanted }: Pick<Survey, "view" | "wanted">,
+  recalled: Recalled,
+): readonly string[] {
+  const guessed = view === null ? guessedPeers(intent, local) : [];
+  const order = parseOrder(view?.order || intent.order);
+  // An order that has been carried out must not slow down a restart.
+  const isPast = local.kind === "files" && isInUse(local) && local.clusterId !== order?.clusterId;
+  const survivor = order?.kind === "force" && !isPast ? addressNamed(intent, wanted, order.survivor) : null;
+  const saved = local.kind === "empty" ? local.earlier?.addresses : local.contacts;
+  return [
+    ...[...wanted, ...guessed].map(({ address }) => address),
+    ...(survivor === null ? [] : [survivor]),
+    // A platform names all members, and the files may be a copy from another installation.
+    ...(intent.platform === null ? (saved ?? []) : []),
+    ...(recalled.cluster?.addresses ?? []),
+  ].filter((address) => address !== intent.self.address);
+}
+
+/** The first machines may have been replaced by ones with higher numbers. So a member that looks for its cluster asks its neighbours, too. */
+function guessedPeers(intent: AutomaticIntent, local: NoFiles | OwnFiles): readonly PeerName[] {
+  const first = peersBetween(intent.peers, 0, USUAL_SIZE);
+  if (local.kind === "files" && isInUse(local)) return first;
+  const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
+  return [...first, ...peersBetween(intent.peers, Math.max(0, ordinal - USUAL_SIZE), ordinal)];
+}
+
+/** Returns what a member knows after a survey. A cluster that has answered once stays evidence while it is silent. */
+export function recall(recalled: Recalled, { peers, view }: Survey): Recalled {
+  const [seen] = clustersAmong(peers);
+  const running = holdersAmong(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
+  const earlier = recalled.cluster?.clusterId === seen?.clusterId ? (recalled.cluster?.addresses ?? []) : [];
+  const addresses = new Set([...(seen?.leader ? [] : earlier), ...running.map(({ address }) => address)]);
+  const cluster =
+    seen === undefined ? recalled.cluster : { clusterId: seen.clusterId, addresses: [...addresses] };
+  return { ...recalled, cluster, view: view ?? recalled.view };
+}
+
+/** Returns what a member knows after a cluster has claimed it as its member `id`. */
+export function recallClaim(
+  recalled: Recalled,
+  {
+    clusterId,
+    id,
+    members,
+  }: { readonly clusterId: string; readonly id: MemberId; readonly members: Configuration },
+): Recalled {
+  const addresses = members.filter((member) => member.id !== id).map(({ address }) => address);
+  return {
+    ...recalled,
+    cluster: { clusterId, addresses },
+    claimedAs: memberOf(members, id)?.address ?? null,
+  };
+}

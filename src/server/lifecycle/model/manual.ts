@@ -1,0 +1,108 @@
+/**
+ * The steps of a member with a manual intent. The first row that fits counts. A member with files needs no survey before it serves.
+ *
+ *   files             intent            the others                                 step
+ *   any               force, refused                                               refuse
+ *   any               force, new                                                   force      (force-guard.ts may object)
+ *   any                                 one has replaced the cluster               fence
+ *   forked, claimed                                                                refuse
+ *   of one member                       a rival is ahead, or a cluster claims it   fence
+ *   any                                                                            serve
+ *   none              rejoinsIfListed   a cluster lists this address               rejoin, or join if it has never started
+ *   none              rejoinsIfListed   a cluster has called                       wait
+ *   none              added, lost       a cluster lists this address as such       join, rejoin
+ *   none              a creation                                                   that creation
+ *   none                                                                           refuse
+ */
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import { LISTEN_MS, type SeenCluster, awaitCallers, clustersAmong, serveUnlessSecond } from "./clusters.ts";
+import { type Facts, type NoFiles, type OwnFiles, type Survey, holdersAmong } from "./facts.ts";
+import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
+import { type Step, waitStep } from "./step.ts";
+
+/** Enough for an election, if a majority of the cluster is running. */
+const SEARCH_MS = 10_000;
+
+interface Listing {
+  readonly cluster: SeenCluster;
+  readonly id: MemberId;
+}
+
+export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, facts: Facts): Step {
+  if (local.kind === "empty") return withoutFiles(intent, facts);
+  if (intent.force !== null && local.lastForce === "refused") return { kind: "refuse", why: "forceRefused" };
+  if (intent.force !== null && local.lastForce === "none") return { kind: "force", isCopy: false };
+  const successor = holdersAmong(facts.survey?.peers ?? []).find(({ formerClusters }) =>
+    formerClusters.includes(local.clusterId),
+  );
+  if (successor !== undefined) return { kind: "fence", why: "replaced", address: successor.address };
+  return serveUnlessSecond(facts, local);
+}
+
+function withoutFiles(intent: ManualIntent, facts: Facts): Step {
+  const { creation, rejoinsIfListed } = intent;
+  if (creation === null) return { kind: "refuse", why: "noFiles" };
+  const overruling = rejoinsIfListed ? intoListingCluster(intent, facts) : null;
+  if (overruling !== null) return overruling;
+  switch (creation.kind) {
+    case "bootstrap": {
+      // Other first members would show an existing cluster. A single one can only wait to be called.
+      const listenMs = creation.members.length === 1 ? LISTEN_MS : 0;
+      return (rejoinsIfListed ? awaitCallers(facts, listenMs) : null) ?? creation;
+    }
+    case "join":
+    case "rejoin":
+      return creation;
+    case "added":
+    case "lost":
+      return findOwnId(intent, creation.kind, facts);
+    case "invalid":
+      return { kind: "refuse", why: "invalidFlags" };
+  }
+}
+
+/** Returns null if no cluster is known to list this member. The steps check their conditions again (P9), so a wrong choice only fails. */
+function intoListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
+  if (survey === null) return { kind: "survey" };
+  const { claimedAs } = recalled;
+  const listing = listingOf(survey, claimedAs === null ? intent.addresses : [claimedAs]);
+  if (listing === null) {
+    const mayHaveFiles = (address: string): boolean =>
+      survey.peers.find((peer) => peer.address === address)?.kind !== "empty";
+    return recalled.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
+  }
+  const { cluster, id } = listing;
+  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  if (holdersAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
+    return { kind: "refuse", why: "duplicate", listedId: id };
+  if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };
+  return cluster.unstarted.includes(id) ? joinAs(listing, survey) : rejoinAs(listing);
+}
+
+function findOwnId({ addresses }: ManualIntent, kind: "added" | "lost", { survey, waitedMs }: Facts): Step {
+  if (survey === null) return { kind: "survey" };
+  const listing = listingOf(survey, addresses);
+  if (listing !== null && kind === "lost") return rejoinAs(listing);
+  if (listing?.cluster.unstarted.includes(listing.id)) return joinAs(listing, survey);
+  const clusters = clustersAmong(survey.peers);
+  const isFinal = clusters.length > 0 && clusters.every(({ leader }) => leader !== null);
+  if (!isFinal && waitedMs < SEARCH_MS) return waitStep("searching");
+  if (listing === null) return { kind: "refuse", why: "notListed" };
+  return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
+}
+
+function listingOf({ peers }: Survey, addresses: readonly string[]): Listing | null {
+  for (const cluster of clustersAmong(peers)) {
+    const member = cluster.members.find(({ address }) => addresses.includes(address));
+    if (member !== undefined) return { cluster, id: member.id };
+  }
+  return null;
+}
+
+function joinAs({ cluster: { clusterId }, id }: Listing, { peers }: Survey): JoinStep {
+  return { kind: "join", id, clusterId, contacts: holdersAmong(peers).map(({ address }) => address) };
+}
+
+function rejoinAs({ cluster: { clusterId, members }, id }: Listing): RejoinStep {
+  return { kind: "rejoin", id, clusterId, members: members.filter(({ voter }) => voter) };
+}

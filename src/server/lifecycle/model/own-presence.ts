@@ -1,0 +1,77 @@
+/** How a member with an automatic intent counts for an order. It tells the others the same, so all reach one verdict. */
+import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import {
+  type Facts,
+  type Mark,
+  type NoFiles,
+  type OwnFiles,
+  type Presence,
+  bareHolder,
+  ownLog,
+} from "./facts.ts";
+import type { AutomaticIntent } from "./intent.ts";
+import { type PeerList, type PlatformView, peerNamed } from "./platform.ts";
+import type { WaitStep } from "./step.ts";
+
+/** Returns whether the files belong to a member of a cluster that has not been replaced. */
+export function isInUse({ standing }: Mark): boolean {
+  return standing === "new" || standing === "member";
+}
+
+/** Returns whether no repair can make the files run. */
+export function needsOperator({ condition }: OwnFiles): boolean {
+  return condition === "beyondRepair" || condition === "forked" || condition === "claimed";
+}
+
+/**
+ * Returns whether the files were copied from another installation on the platform, as when a namespace is restored under another name.
+ * They list the members of the original, in which this process would take a member's place. A cluster of one calls no other member.
+ */
+export function isFromElsewhere({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
+  const listed = ownLog(local)?.members.map(({ address }) => address) ?? local.listed;
+  return (
+    platform !== null && listed.length > 1 && !listed.some((address) => isOfInstallation(peers, address))
+  );
+}
+
+/** A pod has the host name POD.SERVICE.NAMESPACE.svc.DOMAIN. Only the pod and the namespace tell installations apart. */
+function isOfInstallation(peers: PeerList, address: string): boolean {
+  if (peers.ordinalOf(address) !== null) return true;
+  const [pod = "", , namespace] = splitAddress(address).host.split(".");
+  const own = peerNamed(peers, pod);
+  if (own === null) return false;
+  const ownNamespace = splitAddress(own.address).host.split(".")[2];
+  return namespace === undefined || ownNamespace === undefined || namespace === ownNamespace;
+}
+
+export function ownPresence(
+  intent: AutomaticIntent,
+  local: NoFiles | OwnFiles,
+  view: PlatformView | null,
+): Presence {
+  if (local.kind === "empty") return { kind: "empty" };
+  const { log, replaces, forcedAt, clusterId } = local;
+  if (local.standing === "pending") {
+    // Until the record changes, forced files are still the data of their former cluster.
+    return replaces && forcedAt ? bareHolder(replaces, forcedAt) : { kind: "starting", hasFiles: true };
+  }
+  const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
+  if (!isInUse(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
+  if (log === "unread") return { kind: "starting", hasFiles: true };
+  const holder = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
+  // Without the members of the original, no survey is led there.
+  if (isFromElsewhere(intent, local)) return { ...holder, mayVote: false, needsForce: true, members: [] };
+  return needsOperator(local) ? { ...holder, mayVote: false, needsForce: true } : holder;
+}
+
+/** The answer of a member that says nothing about its files. */
+export const UNTOLD: Presence = { kind: "starting", hasFiles: false };
+
+/** Returns what a member answers while it waits, or after a step has failed, for which `step` is null. */
+export function presenceWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): Presence {
+  if (local.kind === "etcd") return UNTOLD;
+  if (step?.obstacle === "otherCluster") return { kind: "stopped" };
+  if (intent.kind === "automatic") return ownPresence(intent, local, survey?.view ?? null);
+  // A cluster sends its claim only to a server that has a status.
+  return step?.obstacle === "listening" || step?.obstacle === "called" ? { kind: "empty" } : UNTOLD;
+}

@@ -1,0 +1,123 @@
+/** What follows from the facts of a member with an automatic intent: which cluster is meant, who its members are, and which order counts. */
+import { defined } from "../../../base/assert.ts";
+import { type SeenCluster, clustersAmong } from "./clusters.ts";
+import {
+  type Facts,
+  type NoFiles,
+  type OwnFiles,
+  type Survey,
+  type SurveyedPeer,
+  holdersAmong,
+} from "./facts.ts";
+import type { AutomaticIntent } from "./intent.ts";
+import { NO_CLUSTER, ORDER_SYNTAX, type Order, isRefused, parseOrder } from "./order.ts";
+import { isInUse, ownPresence } from "./own-presence.ts";
+import { addressNamed, nameInOrder } from "./platform.ts";
+import type { CountedMember } from "./step.ts";
+
+export const VOID = "it is void, because the cluster has been able to go on since. Remove it";
+
+export interface Scene extends Facts {
+  readonly intent: AutomaticIntent;
+  readonly local: NoFiles | OwnFiles;
+  readonly survey: Survey;
+  /** Those that answer, and that no other cluster has replaced. */
+  readonly clusters: readonly SeenCluster[];
+  readonly replaced: readonly string[];
+  /** The cluster that this member belongs to, or would join; NO_CLUSTER if none is known. */
+  readonly clusterId: string;
+  /** Sorted by name. */
+  readonly members: readonly CountedMember[];
+  readonly self: CountedMember;
+  /** The order as it was given; "": none. */
+  readonly given: string;
+  /** null: none is given, or it cannot act on this cluster. */
+  readonly order: Order | null;
+  /** Why the given order cannot act; otherwise "". */
+  readonly whyInvalid: string;
+  /** The last order that was made void; "": none. */
+  readonly refused: string;
+}
+
+export function sceneOf(
+  intent: AutomaticIntent,
+  local: NoFiles | OwnFiles,
+  survey: Survey,
+  facts: Facts,
+): Scene {
+  const view = survey.view ?? facts.recalled.view;
+  const seen = clustersAmong(survey.peers);
+  const replaced = [
+    ...(survey.view?.record?.replaced ?? []),
+    ...seen.flatMap(({ formerClusters }) => formerClusters),
+    ...(local.kind === "files" && local.standing === "replaced" ? [local.clusterId] : []),
+  ];
+  const clusters = seen.filter((cluster) => !replaced.includes(cluster.clusterId));
+  const given = view?.order || intent.order;
+  const parsed = parseOrder(given);
+  const base = { ...facts, intent, local, survey, clusters, replaced, given };
+  const clusterId = view?.record?.clusterId ?? meantCluster(base, parsed);
+  const refused = view?.record?.refused ?? local.refusedOrder;
+  const whyInvalid = given === "" ? "" : whyInvalidOf(parsed, clusterId, refused);
+  const order = whyInvalid === "" ? parsed : null;
+  const members = countMembers(base, clusterId, order);
+  const self = defined(
+    members.find(({ address }) => address === intent.self.address),
+    "a member counts itself",
+  );
+  return { ...base, clusterId, members, self, order, whyInvalid, refused };
+}
+
+type Base = Pick<Scene, "intent" | "local" | "survey" | "recalled" | "clusters">;
+
+/** Returns the cluster with the strongest evidence, where no record names one. */
+function meantCluster({ intent, local, clusters, recalled }: Base, order: Order | null): string {
+  if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER;
+  if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
+  if (clusters[0] !== undefined) return clusters[0].clusterId;
+  if (local.kind === "files") return local.clusterId || NO_CLUSTER;
+  if (intent.platform !== null) return NO_CLUSTER;
+  return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER;
+}
+
+function whyInvalidOf(order: Order | null, clusterId: string, refused: string): string {
+  if (order === null) return `it must be ${ORDER_SYNTAX}`;
+  if (order.clusterId !== clusterId)
+    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now`;
+  return isRefused(order, refused) ? VOID : "";
+}
+
+/** Returns this member, the wanted ones, all that have files, and all that those list. Silence at a guessed address means nothing. */
+function countMembers(base: Base, clusterId: string, order: Order | null): readonly CountedMember[] {
+  const { intent, local, survey, recalled } = base;
+  const own = { ...ownPresence(intent, local, survey.view), address: intent.self.address };
+  const found = [own, ...survey.peers.map((peer) => asMemberOf(clusterId, peer))];
+  const holders = holdersAmong(found);
+  const ownId = own.kind === "holder" ? own.id : null;
+  const listed = holders.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
+  const withFiles = found.filter(
+    ({ kind }) => kind === "holder" || kind === "starting" || kind === "stopped",
+  );
+  const addresses = new Set([own, ...survey.wanted, ...withFiles, ...listed].map(({ address }) => address));
+  if (holders.length === 0 && intent.platform === null) {
+    const survivor = order?.kind === "force" ? addressNamed(intent, survey.wanted, order.survivor) : null;
+    const known = [
+      ...(recalled.cluster?.addresses ?? []),
+      ...(local.kind === "files" ? (local.contacts ?? []) : []),
+    ];
+    for (const address of survivor === null ? known : [...known, survivor]) addresses.add(address);
+  }
+  return Array.from(addresses, (address): CountedMember => ({
+    ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
+    name: nameInOrder(intent, survey.wanted, address),
+    ordinal: intent.peers.ordinalOf(address),
+  })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** A member of another cluster says nothing about the files that belong at its address, and neither does one at a stale name. */
+function asMemberOf(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+  if (peer.kind !== "holder") return peer;
+  const { address } = peer;
+  const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;
+  return peer.clusterId === clusterId && listedAt === address ? peer : { kind: "stranger", address };
+}

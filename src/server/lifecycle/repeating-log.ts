@@ -1,0 +1,24 @@
+import type { Logger } from "../../base/observability/logger.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+
+const REPEAT_MS = 30_000;
+
+/** Logs a lasting state when it changes, and otherwise now and then. */
+export class RepeatingLog {
+  readonly #log: Logger;
+  readonly #clock: Clock;
+  #last = { text: "", atMs: -Infinity };
+
+  constructor(log: Logger, clock: Clock) {
+    this.#log = log;
+    this.#clock = clock;
+  }
+
+  /** The text "" is not logged. */
+  warn(text: string, repeatMs: number = REPEAT_MS): void {
+    const atMs = this.#clock.nowMs();
+    if (text === this.#last.text && atMs < this.#last.atMs + repeatMs) return;
+    this.#last = { text, atMs };
+    if (text !== "") this.#log.warn(text);
+  }
+}

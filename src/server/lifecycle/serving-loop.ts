@@ -1,0 +1,229 @@
+/**
+ * Asks `decide` again and again while a member serves. A step that needs the files ends the process, and the next start takes it. As long as
+ * a member follows a leader, it asks nobody: the leader does.
+ */
+import { sendClaim } from "../../api/peer/peer-check.ts";
+import { assert, defined } from "../../base/assert.ts";
+import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
+import { nextPoll, pause } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { Resizer } from "../membership/resizer.ts";
+import type { ServerProcess } from "../options.ts";
+import type { MemberSupervision, ServingParts } from "../server.ts";
+import { adviceText, givenUpText, leaderlessText, noEffectText, waitingText } from "./advice.ts";
+import { type Decision, Observer } from "./facts/observer.ts";
+import type { Place } from "./facts/own-files.ts";
+import { type SurveyAnswer, holderOf } from "./facts/survey.ts";
+import {
+  type Facts,
+  type Holder,
+  NOBODY_ASKED,
+  type OwnFiles,
+  type Survey,
+  isLeading,
+  isOnlyVoter,
+} from "./model/facts.ts";
+import { isFromElsewhere, isInUse } from "./model/own-presence.ts";
+import type { ServeStep } from "./model/step.ts";
+import { RepeatingLog } from "./repeating-log.ts";
+import { saveMark } from "./steps/marking.ts";
+
+const POLL_MS = 1000;
+const LEADER_SURVEY_MS = 5000;
+const STATUS_TIMEOUT_MS = 1000;
+
+export class ServingLoop implements MemberSupervision {
+  readonly #server: ServerProcess;
+  readonly #node: Node;
+  readonly #place: Place;
+  readonly #observer: Observer;
+  /** null: the intent is manual. */
+  readonly #resizer: Resizer | null;
+  readonly #log: RepeatingLog;
+  #local: OwnFiles;
+  #surveyAtMs = -Infinity;
+
+  constructor(server: ServerProcess, local: OwnFiles, { files, node, members }: ServingParts) {
+    const { options, callers, incidents } = server;
+    const { intent, stateDirectory } = options;
+    // A repair may have found what the damaged files did not tell.
+    const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
+    this.#server = server;
+    this.#node = node;
+    this.#place = { fs: files.fs, stateDirectory };
+    this.#local = {
+      ...local,
+      clusterId,
+      formerClusters,
+      yieldsToClaims,
+      condition: "intact",
+      phase: "opened",
+    };
+    callers.takeClaim();
+    this.#observer = new Observer(options, server, callers);
+    this.#resizer =
+      intent.kind === "manual" ? null : new Resizer(server, intent, this.#place, this.#local, node, members);
+    this.#log = new RepeatingLog(server.log, server.system.clock);
+    incidents.refusedOrder = local.refusedOrder;
+    if (intent.kind === "automatic") incidents.recoveryAdvice = "";
+  }
+
+  /** The only voter leads as soon as it runs, and only its log has shown that it is one. */
+  async prepare(): Promise<void> {
+    const { options, system, log } = this.#server;
+    if (options.intent.kind === "manual") return;
+    if (!isOnlyVoter(this.#holder()) && !isFromElsewhere(options.intent, this.#present())) return;
+    this.#observer.beginWaiting();
+    for (; !options.stop.aborted; await pause(system.clock, POLL_MS)) {
+      const decision = await this.#observer.decide(this.#present());
+      const { step, facts } = decision;
+      if (step.kind === "wait" && step.obstacle === "noPlatform") continue;
+      const why = await this.#take(decision);
+      if (why !== null)
+        throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to rejoin");
+      if (options.intent.platform !== null && facts.survey?.view === null)
+        log.warn("the only voter starts without the record, which would show if its files are an old copy");
+      return;
+    }
+    throw new RaftKvError("unavailable", "stopped before the record was read");
+  }
+
+  async run(stop: AbortSignal): Promise<string | null> {
+    this.#local = { ...this.#local, phase: "serving" };
+    for (; !stop.aborted; await nextPoll(this.#server.system.clock, this.#resizer?.pollMs ?? POLL_MS)) {
+      const survey = await this.#survey();
+      if (stop.aborted) break;
+      const why = await this.#take(this.#observer.decideWith(this.#present(), survey));
+      if (why !== null) return why;
+      await this.#resizer?.update(survey).catch(nullIfExpected);
+    }
+    return null;
+  }
+
+  async beforeStop(drain: () => Promise<void>): Promise<void> {
+    await this.#resizer?.stayForRemoval(drain, () => !isInUse(this.#local));
+  }
+
+  async #survey(): Promise<Survey> {
+    const { intent, contacts } = this.#server.options;
+    const { clock } = this.#server.system;
+    const own = this.#holder();
+    const isForced = this.#local.formerClusters.length > 0;
+    // A rival, or the cluster that an old copy was taken from, is at addresses that the log does not have.
+    const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
+    const isDue = clock.nowMs() >= this.#surveyAtMs || (looksFurther && isOnlyVoter(own));
+    const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
+    const searches = intent.kind === "automatic" && own.leaderId === null;
+    const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
+    const wanted =
+      hasPlatform || searches || (asksPeers && looksFurther)
+        ? await this.#observer.askWanted()
+        : NOBODY_ASKED;
+    if (!asksPeers) return { ...NOBODY_ASKED, ...wanted };
+    this.#surveyAtMs = clock.nowMs() + LEADER_SURVEY_MS;
+    const onAnswer = (answer: SurveyAnswer): boolean => this.#answered(answer);
+    if (searches) return this.#observer.survey(this.#present(), wanted, { onAnswer });
+    const further = intent.kind === "manual" ? contacts : wanted.wanted.map(({ address }) => address);
+    return this.#observer.survey(this.#present(), wanted, {
+      contacts: looksFurther ? further : [],
+      asks: "status",
+      timeoutMs: STATUS_TIMEOUT_MS,
+      onAnswer,
+    });
+  }
+
+  /** Claims any other server at the address of a member (facts/callers.ts). Returns true for one that has replaced this cluster. */
+  #answered(answer: SurveyAnswer): boolean {
+    const { clusterId } = this.#local;
+    if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
+    const { configuration } = this.#node.status();
+    const { status, address } = answer;
+    const member = configuration.find((each) => this.#server.addresses.reached(each) === address);
+    if (
+      member !== undefined &&
+      status !== null &&
+      (status.clusterId !== clusterId || status.id !== member.id)
+    )
+      sendClaim(this.#server, clusterId, configuration, member).catch(nullIfExpected);
+    return false;
+  }
+
+  /** Resolves to why the process must start again; null if it need not. Rejects if a member with a manual intent must end. */
+  async #take({ step, facts }: Decision): Promise<string | null> {
+    const { gate, options, incidents } = this.#server;
+    switch (step.kind) {
+      case "serve":
+        this.#report(step, facts);
+        return null;
+      case "refuseOrder":
+        if (step.needsRead && (await this.#node.read()).kind !== "ready") return null;
+        if (
+          (await saveMark(this.#place, step, facts).catch(nullIfExpected)) === null ||
+          facts.survey?.view?.record
+        )
+          return null;
+        this.#local = { ...this.#local, refusedOrder: step.text };
+        incidents.refusedOrder = step.text;
+        return null;
+      case "giveUp": {
+        const why = givenUpText(step.standing, this.#local.clusterId);
+        gate.close(why);
+        this.#local = { ...this.#local, standing: step.standing };
+        await saveMark(this.#place, step, facts);
+        return why;
+      }
+      case "fence": {
+        gate.close("this member gives way to another cluster");
+        const error = defined(
+          (await saveMark(this.#place, step, facts).catch(expectedError)) ?? null,
+          "a fence has a reason",
+        );
+        if (options.intent.kind === "manual") throw error;
+        return error.message;
+      }
+      case "wait":
+        return waitingText(step, facts, options.stateDirectory, null);
+      default:
+        assert(
+          ["force", "found", "putAway"].includes(step.kind),
+          `a member that serves has no step ${step.kind}`,
+        );
+        return "it has an order to carry out";
+    }
+  }
+
+  #report({ advice, rival }: ServeStep, facts: Facts): void {
+    const { incidents, options } = this.#server;
+    if (rival !== null)
+      incidents.claimed({ clusterId: rival.clusterId, id: -1, members: [...rival.members] });
+    if (options.intent.kind === "manual") return;
+    const hasLeader = this.#node.status().leaderId !== null;
+    incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
+    if (advice === null) return;
+    if (hasLeader) this.#log.warn(noEffectText(advice, facts), Infinity);
+    else this.#log.warn(leaderlessText(advice, facts));
+  }
+
+  #present(): OwnFiles {
+    return { ...this.#local, log: this.#holder() };
+  }
+
+  #holder(): Holder {
+    const { id, role, currentTerm, leaderId, lastLogIndex, abstains, configuration, configurationIndex } =
+      this.#node.status();
+    return holderOf({
+      id,
+      clusterId: this.#local.clusterId,
+      role,
+      term: currentTerm,
+      ...(leaderId !== null && { leaderId }),
+      lastLogIndex,
+      lastLogTerm: this.#node.termAt(lastLogIndex) ?? 0,
+      abstains,
+      members: configuration,
+      configurationIndex,
+      damagedValues: this.#node.health.damagedValues,
+    });
+  }
+}

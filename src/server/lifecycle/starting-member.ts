@@ -1,0 +1,124 @@
+/** A member's process before it serves: its ports, what it answers there, and its parts for the id that it has so far. */
+import type { ServerStatus } from "../../../proto/raft.ts";
+import type { Handlers } from "../../api/rpc-server.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { STARTING_REASON } from "../../client/server-clients.ts";
+import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
+import { Reserve } from "../../engine/storage/fs/reserve.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { encodeTextRecord } from "../../engine/storage/text-record.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { freeDiskBytes } from "../disk-sizes.ts";
+import { OpenPorts } from "../open-ports.ts";
+import type { MemberOptions, ServerProcess } from "../options.ts";
+import { newProcess } from "../server.ts";
+import { Callers } from "./facts/callers.ts";
+import { WAITING_HOLDER } from "./facts/survey.ts";
+import type { Presence } from "./model/facts.ts";
+import { type Intent, heedsClaims } from "./model/intent.ts";
+import { type NewServer, serveWaiting } from "./steps/new-server.ts";
+
+type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
+
+export class StartingMember {
+  readonly options: MemberOptions;
+  readonly ports: OpenPorts;
+  readonly callers: Callers;
+  /** The addresses under which a cluster may list the member. */
+  readonly addresses: readonly string[];
+  unwatchCertificates: () => void = () => {};
+  #id: MemberId;
+  #process: ServerProcess | null = null;
+  /** null: a step has the ports, or they are closed. */
+  #presence: Presence | null = null;
+  #why = "it is looking for its cluster";
+
+  constructor(options: MemberOptions) {
+    const { intent, system, dialer } = options;
+    this.options = options;
+    this.ports = new OpenPorts(system);
+    this.callers = new Callers(system.clock, dialer.network.resolver);
+    this.addresses = intent.kind === "manual" ? intent.addresses : [intent.self.address];
+    this.#id = firstIdOf(intent);
+  }
+
+  /** Without an id, returns the parts for the last one. A member that joins learns its id from the cluster. */
+  process(id: MemberId = this.#id): ServerProcess {
+    if (this.#process === null || id !== this.#id) {
+      this.unwatchCertificates();
+      this.#id = id;
+      this.#process = newProcess({ ...this.options, id }, this.ports, this.callers);
+      // With an expired certificate, a start may wait for other members without end.
+      this.unwatchCertificates = this.#process.certificates.start();
+    }
+    return this.#process;
+  }
+
+  /** Drops the parts that a failed start has used. */
+  forgetProcess(): void {
+    this.#process = null;
+  }
+
+  /** Returns what the steps need to create or change the files of member `id`. */
+  server(id: MemberId = this.#id): NewServer & ServerProcess {
+    const { listening, stateDirectory, system } = this.options;
+    const fs = system.fileSystem();
+    const reserve = new Reserve(fs, serverFiles(stateDirectory, id).directory, () =>
+      freeDiskBytes(system, stateDirectory),
+    );
+    return { ...this.process(id), ...listening, fs: reserve.backing(fs), stateDirectory, id };
+  }
+
+  /** Opens the ports unless they are open. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
+  async answerAs(presence: Presence, further: PeerHandlers, why: string = this.#why): Promise<void> {
+    const wasAnswering = this.#presence !== null;
+    this.#presence = presence;
+    this.#why = why;
+    if (wasAnswering) return;
+    const handlers: PeerHandlers = {
+      ...further,
+      ...this.callerHandlers(),
+      Status: async () => this.#status(),
+      ReadFile: async ({ name }) => {
+        if (name !== WAITING_HOLDER || this.#presence?.kind !== "holder")
+          throw new RaftKvError("unavailable", `server ${this.#id} supplies no files`);
+        return { data: encodeTextRecord(JSON.stringify(this.#presence)) };
+      },
+    };
+    await serveWaiting(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(
+      (error: unknown) => {
+        this.#presence = null;
+        throw error;
+      },
+    );
+  }
+
+  callerHandlers(): PeerHandlers {
+    return heedsClaims(this.options.intent) ? this.callers.handlers(this.addresses) : {};
+  }
+
+  /** Stops telling the others about the files, because a step is about to change them. */
+  beginChange(): void {
+    this.#presence = null;
+  }
+
+  get #whyWaiting(): string {
+    return this.#presence === null ? "is starting" : `waits: ${this.#why}`;
+  }
+
+  /** Only a member that counts as lost for an order has a status. */
+  #status(): Partial<ServerStatus> {
+    const kind = this.#presence?.kind;
+    if (kind !== "empty" && kind !== "stopped")
+      throw new GrpcError(STATUS.unavailable, this.#whyWaiting, [], STARTING_REASON);
+    const role = kind === "empty" ? "waiting" : "stopped";
+    return { id: this.#id, role, waitingAt: this.addresses[0] ?? "", supportedVersion: SUPPORTED_VERSION };
+  }
+}
+
+/** Returns the id that the member has if it begins a cluster. */
+export function firstIdOf(intent: Intent): MemberId {
+  if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
+  return intent.id ?? (intent.creation?.kind === "bootstrap" ? intent.creation.id : 0);
+}

@@ -1,0 +1,59 @@
+/** The steps that only save what a member has found out. A member that serves can take them, too. */
+import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { saveCommand } from "../../../client/health/command-text.ts";
+import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
+import { LeftBehindError } from "../../../engine/storage/refusal.ts";
+import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
+import { type Place, markFiles } from "../facts/own-files.ts";
+import { REFUSED_ORDER_FILE } from "../facts/read-local.ts";
+import { type Facts, type OwnFiles, filesOf, holdersAmong } from "../model/facts.ts";
+import { automaticOf } from "../model/intent.ts";
+import type { Action } from "../model/step.ts";
+
+export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
+
+/** After "fence", rejects with why the member stops. Whether an order was refused shows at the next reading. */
+export async function saveMark(place: Place, step: MarkStep, facts: Facts): Promise<void> {
+  const { fs, stateDirectory } = place;
+  const { clusterId, id } = filesOf(facts);
+  if (step.kind === "giveUp") {
+    const contacts = holdersAmong(facts.survey?.peers ?? []).map(({ address }) => address);
+    await markFiles(place, { clusterId, id, standing: step.standing, contacts }).catch(nullIfExpected);
+  } else if (step.kind === "refuseOrder") {
+    const record = facts.survey?.view?.record;
+    if (record) await automaticOf(facts.intent).platform?.swap(record, { ...record, refused: step.text });
+    else await replaceFile(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`, Buffer.from(step.text));
+  } else {
+    const { directory } = serverFiles(stateDirectory, id);
+    const path = `${directory}/${step.why === "claimed" ? CLAIMED_MARK : OTHER_HISTORY_MARK}`;
+    const why = step.why === "claimed" ? "" : leftBehindText(step, filesOf(facts), path);
+    await fs
+      .writeFile(path, Buffer.from(why))
+      .then(() => Promise.all([fs.syncFile(path), fs.syncDirectory(directory)]))
+      .catch(nullIfExpected);
+    throw why === "" ? secondClusterError(stateDirectory) : new LeftBehindError(why);
+  }
+}
+
+function leftBehindText(
+  { why, address }: Extract<Action, { kind: "fence" }>,
+  own: OwnFiles,
+  mark: string,
+): string {
+  const what =
+    why === "rival"
+      ? `${own.formerClusters.at(-1)} by force, too`
+      : `${own.clusterId} with --force-new-cluster`;
+  return (
+    `the server at ${address} has replaced cluster ${what}, so this member stops. (To give up that new cluster instead, stop its ` +
+    `members for good, and delete ${mark}.) Its files may have writes that the new cluster lacks`
+  );
+}
+
+export function secondClusterError(stateDirectory: string): RaftKvError {
+  return new RaftKvError(
+    "failedPrecondition",
+    `${stateDirectory} has a cluster of one member, but another cluster lists a member at this address. To return to that cluster, mount the ` +
+      `right volume, or move these files away: ${saveCommand(stateDirectory)} saves their writes, which that cluster lacks. To serve them, remove --auto-rejoin`,
+  );
+}

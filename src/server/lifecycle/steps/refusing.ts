@@ -1,0 +1,107 @@
+/** The errors with which a member refuses to start, and the warnings about flags that its files overrule. */
+import { assert, unreachable } from "../../../base/assert.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { Logger } from "../../../base/observability/logger.ts";
+import { OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
+import { requireServer } from "../../../engine/storage/recovery/server-recovery.ts";
+import { LeftBehindError, unusable } from "../../../engine/storage/refusal.ts";
+import { OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
+import { takeLock } from "../../../engine/storage/server-storage.ts";
+import { DuplicateError } from "../../membership/own-address.ts";
+import type { ServerProcess } from "../../options.ts";
+import { ForceMark } from "../facts/force-mark.ts";
+import type { Place } from "../facts/own-files.ts";
+import { readText } from "../facts/read-local.ts";
+import type { Facts, OwnFiles } from "../model/facts.ts";
+import { type ManualIntent, RESUME_ONLY } from "../model/intent.ts";
+import type { RefuseStep } from "../model/step.ts";
+import { askSituation, noFilesAdvice } from "../next-step.ts";
+import { secondClusterError } from "./marking.ts";
+import type { NewServer } from "./new-server.ts";
+
+export async function refuseStart(
+  server: NewServer & ServerProcess,
+  { why, listedId = 0 }: RefuseStep,
+  facts: Facts,
+): Promise<never> {
+  const { fs, stateDirectory, id, options } = server;
+  const { intent, survey } = facts;
+  const files = serverFiles(stateDirectory, id);
+  const { addresses, creation } = intent.kind === "manual" ? intent : RESUME_ONLY;
+  const cannotJoin = (reason: string): RaftKvError =>
+    new RaftKvError("failedPrecondition", `the member at ${addresses.join(", ")} cannot join: ${reason}`);
+  switch (why) {
+    case "noFiles":
+      await requireServer(fs, files, id);
+      break;
+    case "forceRefused":
+      await new ForceMark(fs, stateDirectory, id).repeatRefusal();
+      break;
+    case "invalidFlags":
+      assert(creation?.kind === "invalid", "the flags are invalid");
+      throw creation.error;
+    case "notListed":
+      if (!survey?.peers.some(({ kind }) => kind === "holder" || kind === "stranger"))
+        throw cannotJoin("no other member responds");
+      throw cannotJoin(
+        creation?.kind === "lost"
+          ? 'the cluster has no member with this peer URL: see "etcdctl member list"'
+          : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
+      );
+    case "hasRunBefore": {
+      const advice = noFilesAdvice(await askSituation(server, options.contacts, listedId), listedId);
+      throw cannotJoin(`it has run before, but has no files. ${advice}`);
+    }
+    case "otherId":
+      throw new OtherIdError(
+        `the running cluster has server ${listedId} at this address, not server ${id}: check --id`,
+      );
+    case "duplicate":
+      throw new DuplicateError(listedId, addresses.join(", "));
+    case "forked": {
+      const reason = await readText(fs, `${files.directory}/${OTHER_HISTORY_MARK}`);
+      throw reason === "" ? new OtherHistoryError(id) : new LeftBehindError(reason);
+    }
+    case "claimed":
+      throw secondClusterError(stateDirectory);
+    default:
+      unreachable(why);
+  }
+  throw new RaftKvError("failedPrecondition", `${stateDirectory} has just changed: start the member again`);
+}
+
+/** The flags give the member another id than its cluster does. */
+export class OtherIdError extends Error {}
+
+/**
+ * Logs the flags that have no effect on existing files. They are no error, because a service manager starts a member with the same flags
+ * every time (B4). Rejects with RaftKvError "failedPrecondition" if they name another cluster.
+ */
+export async function reviewFlags(
+  { fs, stateDirectory, log }: Place & { readonly log: Logger },
+  { creation, force }: ManualIntent,
+  { id, clusterId, formerClusters, lastForce }: OwnFiles,
+): Promise<void> {
+  const files = serverFiles(stateDirectory, id);
+  const mark = new ForceMark(fs, stateDirectory, id);
+  if (creation?.kind === "bootstrap" && creation.origin?.backupPath) {
+    const why = `${stateDirectory} already has data, which is served. A restore needs an empty directory`;
+    log.warn(`nothing was restored: ${why}`, { restore: creation.origin.backupPath });
+  }
+  if (creation?.kind === "rejoin") {
+    if (clusterId !== "" && ![clusterId, ...formerClusters].includes(creation.clusterId)) {
+      const how = "check --state-dir and --cluster-id, or remove --rejoin to start that cluster's server";
+      throw unusable(
+        files.stateFile,
+        `belongs to cluster ${clusterId}, not to ${creation.clusterId}: ${how}`,
+      );
+    }
+    log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
+  }
+  if (force !== null && lastForce === "done") mark.logIgnored(log);
+  // A start without the flag ends a refusal here, because a damaged member may never get to open its files.
+  if (force === null && lastForce === "refused" && fs.exists(files.lock)) {
+    const lock = await takeLock(fs, files, id);
+    await mark.clear().finally(() => lock.release());
+  }
+}
