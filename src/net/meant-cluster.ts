@@ -30,13 +30,3 @@ export function ofMeantCluster<T extends Described>(
     (listing.size === 1 ? statuses.filter(({ clusterId }) => listing.has(clusterId)) : null)
   );
 }
-
-/** Returns the status that has applied most of each cluster. Clusters with a leader come first. */
-export function latestOfEach(statuses: readonly ServerStatus[]): readonly ServerStatus[] {
-  const sorted = statuses
-    .filter(({ clusterId }) => clusterId !== "")
-    .toSorted((a, b) => b.lastApplied - a.lastApplied);
-  return sorted
-    .filter((each) => each === sorted.find(({ clusterId }) => clusterId === each.clusterId))
-    .toSorted((a, b) => Number(b.leaderId !== undefined) - Number(a.leaderId !== undefined));
-}

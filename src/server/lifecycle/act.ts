@@ -92,6 +92,10 @@ export class Actions {
     const calls = heedsClaims(this.#options.intent)
       ? { handlers: this.#member.callerHandlers(), isHeld }
       : null;
+    const calledBy = this.#member.callers.lastCaller;
+    const { log } = this.#member.process(step.id);
+    if (calledBy !== null)
+      log.warn("another cluster has called this address: check the data directory and DNS", { calledBy });
     await this.#create(step.id, (server) => bootstrap(server, step, stop, calls));
   }
 

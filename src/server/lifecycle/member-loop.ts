@@ -67,7 +67,7 @@ class MemberLoop {
     const { options } = member;
     this.#member = member;
     this.#options = options;
-    this.#observer = new Observer(options, member.process(), member.callers);
+    this.#observer = new Observer(options, () => member.process(), member.callers);
     this.#actions = new Actions(member);
     this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
     this.#hasEtcdFiles = options.conversion !== null;
@@ -102,8 +102,8 @@ class MemberLoop {
   }
 
   async #readLocal(): Promise<NoFiles | OwnFiles> {
-    const { intent } = this.#options;
-    const place = this.#member.server();
+    const { intent, system, stateDirectory } = this.#options;
+    const place = { fs: system.fileSystem(), stateDirectory };
     if (intent.kind === "automatic") await finishPuttingAway(place);
     const local = await readLocal(place, intent);
     return local.kind === "files" ? { ...local, ...this.#findings } : local;

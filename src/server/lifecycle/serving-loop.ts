@@ -61,7 +61,7 @@ export class ServingLoop implements MemberSupervision {
       phase: "opened",
     };
     callers.takeClaim();
-    this.#observer = new Observer(options, server, callers);
+    this.#observer = new Observer(options, () => server, callers);
     this.#resizer =
       intent.kind === "manual" ? null : new Resizer(server, intent, this.#place, this.#local, node, members);
     this.#log = new RepeatingLog(server.log, server.system.clock);

@@ -1,11 +1,10 @@
 import { expect, test } from "bun:test";
 import { clientLimitsOf } from "../../../src/cli/etcd/client-limits.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { locateNewMember } from "../../../src/cli/etcd/initial-cluster.ts";
+import { creationOfFlags } from "../../../src/cli/etcd/initial-cluster.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../../src/cli/etcd/log-outputs.ts";
 import { timingOf } from "../../../src/cli/etcd/timing.ts";
 import { TOKEN_FLAGS, tolerating } from "../../../src/cli/legacy/tolerance.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 
 test("without flags, a member has the name and the ports of etcd", () => {
   expect(readFlags([], {}).flags).toMatchObject({
@@ -132,12 +131,12 @@ function locate(listed: string, advertised: string): Promise<unknown> {
     `--initial-cluster=a=http://${listed}`,
     `--initial-advertise-peer-urls=http://${advertised}`,
   ];
-  return locateNewMember(readFlags(args, {}).flags, new AbortController().signal, PLAIN_DIALER);
+  return creationOfFlags(readFlags(args, {}).flags, new AbortController().signal);
 }
 
 test("a host name in --initial-cluster stands for its address", async () => {
   expect(await locate("localhost:1", "127.0.0.1:1")).toMatchObject({
-    creation: { members: [{ address: "localhost:1" }] },
+    members: [{ address: "localhost:1" }],
   });
   expect(await locate("127.0.0.1:1", "localhost:1")).toMatchObject({ id: 0 });
   await expect(locate("localhost:1", "127.0.0.1:2")).rejects.toThrow("has other URLs for a");

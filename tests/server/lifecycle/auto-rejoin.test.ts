@@ -1,84 +1,63 @@
-import { afterEach, beforeEach, expect, test } from "bun:test";
-import { RaftKvError } from "../../../src/base/errors.ts";
-import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
-import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import {
-  startOrRejoin,
-  type AutoRejoin,
-  type KnownMember,
-} from "../../../src/server/lifecycle/steps/auto-rejoin.ts";
-import { freePorts } from "../../harness/free-ports.ts";
-import { FakeMember } from "./steps/fake-member.ts";
-import { OS_SYSTEM } from "../../../src/server/system.ts";
+import { expect, test } from "bun:test";
+import { formatPeers } from "../../../src/base/config/peers.ts";
+import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
+import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing } from "./scripted-member.ts";
+import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
-const REFUSAL = new RaftKvError("failedPrecondition", "refused");
+const start = startsWithoutServing();
+const AUTO_REJOIN = { creation: BOOTSTRAP, rejoinsIfListed: true };
+const WAITING = { clusterId: "", members: [], peers: formatPeers(BOOTSTRAP.members) };
 
-/** Server 0 runs. The server under test has the address of server 1. */
-let zero: FakeMember;
-let basePort: number;
-let members: Configuration;
-let search: AutoRejoin;
-
-const addressOf = (id: number): string => `127.0.0.1:${basePort + id}`;
-
-beforeEach(async () => {
-  basePort = await freePorts(3);
-  members = initialConfiguration([0, 1, 2], addressOf);
-  zero = await FakeMember.start(basePort, { id: 0, clusterId: "c", members });
-  const [own, contacts, stop] = [[addressOf(1)], [0, 2].map(addressOf), new AbortController().signal];
-  search = {
-    own,
-    contacts,
-    stop,
-    system: OS_SYSTEM,
-    dialer: PLAIN_DIALER,
-    hasData: async () => false,
-    retryMs: 0,
-  };
+test.each<[string, (peers: ScriptedPeers) => unknown, object]>([
+  ["without data rejoins", () => {}, REJOINED],
+  ["that was only added joins", (peers) => peers.setBoth({ unstarted: voters(0) }), JOINED],
+  [
+    "of a new cluster bootstraps",
+    (peers) => peers.setBoth(WAITING),
+    { clusterId: expect.stringContaining("-") },
+  ],
+  [
+    "with data keeps it",
+    ({ server }) => createServerStorage(server.fs, "/state", { ...IDENTITY, incarnation: 5 }),
+    { incarnation: 5 },
+  ],
+])("a member %s", async (_, prepare, identity) => {
+  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  await prepare(peers);
+  expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toMatchObject(identity);
 });
 
-afterEach(() => zero.close());
-
-const choice = (more: Partial<AutoRejoin> = {}): Promise<KnownMember | null> =>
-  startOrRejoin({ ...search, ...more }, async (known) => known);
-
-test("a member without data rejoins, and one that was only added joins", async () => {
-  expect(await choice()).toEqual({ id: 1, creation: { kind: "rejoin", clusterId: "c", members } });
-  zero.status = { ...zero.status, unstarted: members.slice(1, 2) };
-  expect(await choice()).toMatchObject({ id: 1, creation: { kind: "join" } });
-});
-
-test("a member with data, a stranger and a member of a new cluster start as without the flag", async () => {
-  expect(await choice({ hasData: async () => true })).toBeNull();
-  zero.status = { ...zero.status, members: initialConfiguration([0, 2], addressOf) };
-  expect(await choice()).toBeNull();
-  zero.status = { id: 0, role: "waiting" };
-  expect(await choice()).toBeNull();
-  await expect(startOrRejoin(search, () => Promise.reject(REFUSAL))).rejects.toBe(REFUSAL);
+test.each<[string, (peers: ScriptedPeers) => void]>([
+  ["cannot bootstrap: cluster c is running", (peers) => peers.setBoth({ members: voters(1, 2) })],
+  [
+    "was started with other flags",
+    (peers) => peers.setBoth({ ...WAITING, peers: formatPeers(voters(0, 1)) }),
+  ],
+  ["with 2 voters", (peers) => peers.setBoth({ members: voters(0, 1) })],
+  ["it is already running", (peers) => peers.set(0, {})],
+])("P9: the start does not wait after %p", async (why, prepare) => {
+  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  prepare(peers);
+  expect(await peers.outcomeOf(start(peers, AUTO_REJOIN), 100)).toContain(why);
 });
 
 test("a cluster that responds late is rejoined, and a refusal is waited out", async () => {
-  const running = zero.status;
-  zero.status = {};
-  const kinds: unknown[] = [];
-  await startOrRejoin(search, async (known) => {
-    zero.status = running;
-    if (kinds.push(known?.creation.kind) < 3) throw REFUSAL;
-  });
-  expect(kinds).toEqual([undefined, "rejoin", "rejoin"]);
+  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  peers.down(1, 2);
+  const started = start(peers, AUTO_REJOIN);
+  await peers.pass(100);
+  peers.set(1, {});
+  expect(await peers.outcomeOf(started, 3000)).toBe("pending");
+  expect(peers.linesWith("waiting to rejoin").at(-1)).toContain("a majority of the voters must be running");
+  peers.set(2, {});
+  expect(await peers.outcomeOf(started, 2000)).toMatchObject(REJOINED);
 });
 
-test("the wait ends with a stop, and with fewer than three voters", async () => {
-  const refused = (more: Partial<AutoRejoin>): Promise<unknown> =>
-    startOrRejoin({ ...search, ...more }, () => Promise.reject(REFUSAL)).catch((error: unknown) => error);
-  expect(await refused({ stop: AbortSignal.abort() })).toMatchObject({ code: "unavailable" });
-  zero.status = { ...zero.status, members: members.slice(0, 2) };
-  expect(await refused({})).toBe(REFUSAL);
-});
-
-test("P9: a second process does not take the place of a member that is running", async () => {
-  const one = await FakeMember.start(basePort + 1, { id: 1, clusterId: "c", members });
-  const error = await choice().catch((reason: unknown) => reason);
-  await one.close();
-  expect(error).toMatchObject({ message: expect.stringContaining("it is already running") });
+test("the wait ends with a stop", async () => {
+  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  peers.down(2);
+  const code = start(peers, AUTO_REJOIN).catch((error: { code: string }) => error.code);
+  await peers.pass(100);
+  peers.stopping.abort();
+  expect(await peers.outcomeOf(code, 2000)).toBe("unavailable");
 });

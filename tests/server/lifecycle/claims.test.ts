@@ -1,101 +1,78 @@
-import { expect, mock, spyOn, test } from "bun:test";
-import { RaftKvError } from "../../../src/base/errors.ts";
+import { expect, spyOn, test } from "bun:test";
+import { openArchiveSource } from "../../../src/backup/restore-source.ts";
 import type { Identity } from "../../../src/engine/storage/identity.ts";
 import { CLAIMED_MARK } from "../../../src/engine/storage/server-files.ts";
-import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { callOnce } from "../../../src/net/probe.ts";
-import { startOrRejoin, type KnownMember } from "../../../src/server/lifecycle/steps/auto-rejoin.ts";
-import { bootstrap, EMPTY_ORIGIN } from "../../../src/server/lifecycle/steps/bootstrap.ts";
-import { ClaimedError, claimHandler, ClaimListener } from "../../../src/server/lifecycle/facts/callers.ts";
-import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
-import type { CallContext } from "../../../src/api/rpc-server.ts";
-import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import { VirtualClock } from "../../engine/node/virtual-clock.ts";
-import { openArchiveSource } from "../../../src/backup/restore-source.ts";
+import { Callers } from "../../../src/server/lifecycle/facts/callers.ts";
+import { EMPTY_ORIGIN, type ManualIntent } from "../../../src/server/lifecycle/model/intent.ts";
 import * as restoring from "../../../src/server/lifecycle/steps/restoring.ts";
 import { countedReading } from "../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../backup/archive/sample-archive.ts";
+import { ALONE, REJOINED, call, serve, startsWithoutServing } from "./scripted-member.ts";
+import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
+const start = startsWithoutServing();
 const CLAIM = { clusterId: "c", id: 0, members: voters(0, 1, 2) };
+const CALLED = "cluster c is running, and calls this server";
+const YIELDING: Identity = { clusterId: "own", serverId: 0, members: voters(0), yieldsToClaims: true };
 
 const MISDIRECTED = {
   ...CLAIM,
   members: CLAIM.members.with(0, { id: 0, address: "other.test:2380", voter: true }),
 };
 
-function bootstrapping(autoRejoins: boolean, origin = EMPTY_ORIGIN) {
-  const peers = new ScriptedPeers({ autoRejoins });
-  const created = bootstrap(peers.server, { members: voters(0), sharedFlags: "flags", origin }, peers.stop);
-  const call = async (method: "Claim" | "RequestVote", request: object) => {
-    await peers.pass(10);
-    return peers.outcomeOf(
-      callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 1000),
-      10,
-    );
-  };
-  return { peers, created, call };
+function bootstrapping(intent: Partial<ManualIntent> = {}) {
+  const peers = new ScriptedPeers();
+  return { peers, created: start(peers, { creation: ALONE, rejoinsIfListed: true, ...intent }) };
 }
 
 test("N2: a new single member at a reused IP address ignores the calls for its former owner", async () => {
-  const { peers, created, call } = bootstrapping(true);
-  await call("RequestVote", { clusterId: "c" });
-  await call("Claim", MISDIRECTED);
-  expect(await peers.outcomeOf(created, 3200)).toBeUndefined();
+  const { peers, created } = bootstrapping();
+  await call(peers, "RequestVote", { clusterId: "c" });
+  await call(peers, "Claim", MISDIRECTED);
+  expect(await peers.outcomeOf(created, 3300)).toMatchObject({ yieldsToClaims: true });
 });
 
 test("P19: a new single member yields to a claim for its own name", async () => {
-  const peers = new ScriptedPeers({ autoRejoins: true });
-  const created = bootstrap(
-    peers.server,
-    { members: MISDIRECTED.members.slice(0, 1), sharedFlags: "flags" },
-    peers.stop,
-  );
-  await peers.pass(10);
-  void callOnce(peers.server.authenticator.asServer, "m0:2380", "Claim", MISDIRECTED, 1000);
-  expect(await peers.outcomeOf(created, 3200)).toContain("lists server 0 at this address");
+  const { peers, created } = bootstrapping({ addresses: ["other.test:2380"] });
+  peers.setBoth({ members: MISDIRECTED.members });
+  await peers.pass(2500);
+  await call(peers, "Claim", MISDIRECTED);
+  expect(await peers.outcomeOf(created, 15_000)).toMatchObject(REJOINED);
 });
 
-test.each([true, false])(
-  "P19: a single member with --auto-rejoin (%p) listens for three seconds, and yields to later claims",
-  async (autoRejoins) => {
-    const { peers, created, call } = bootstrapping(autoRejoins);
-    await call("RequestVote", {});
-    expect(await peers.outcomeOf(created, 2900)).toBe(autoRejoins ? "pending" : undefined);
-    expect(await peers.outcomeOf(created, 300)).toBeUndefined();
-    const { identity } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
-    expect([identity.yieldsToClaims ?? false, peers.linesWith("warn")]).toEqual([autoRejoins, []]);
-  },
-);
+test("P19: a single member with --auto-rejoin listens for three seconds, and yields to later claims", async () => {
+  const { peers, created } = bootstrapping();
+  await call(peers, "RequestVote", {});
+  expect(await peers.outcomeOf(created, 2900)).toBe("pending");
+  expect(await peers.outcomeOf(created, 300)).toMatchObject({ yieldsToClaims: true });
+  expect(peers.linesWith("warn")).toEqual([]);
+});
+
+test("P19: a single member without --auto-rejoin neither listens nor yields", async () => {
+  const { peers, created } = bootstrapping({ rejoinsIfListed: false });
+  expect(await peers.outcomeOf(created, 100)).toMatchObject({ members: voters(0) });
+  expect(await created).not.toHaveProperty("yieldsToClaims");
+});
 
 test("P19: a valid claim ends the bootstrap", async () => {
-  const { peers, created, call } = bootstrapping(true);
+  const { peers, created } = bootstrapping();
   for (const members of [voters(0), voters(1, 2)])
-    expect(await call("Claim", { ...CLAIM, members })).toContain("a claim lists");
-  await call("Claim", { ...CLAIM, members: voters(0, 1) });
-  expect(await peers.outcomeOf(created, 100)).toBe(
-    "cluster c is running, and lists server 0 at this address",
-  );
+    expect(await call(peers, "Claim", { ...CLAIM, members })).toContain("a claim lists");
+  await call(peers, "Claim", { ...CLAIM, members: voters(0, 1) });
+  expect(await peers.outcomeOf(created, 300)).toMatchObject(REJOINED);
 });
 
-test("P19: a cluster that keeps calling without a claim ends the bootstrap after twelve seconds", async () => {
-  const { peers, created, call } = bootstrapping(true);
-  await call("RequestVote", { clusterId: "c" });
-  expect(await peers.outcomeOf(created, 11_900)).toBe("pending");
-  await call("RequestVote", { clusterId: "c" });
-  expect(await peers.outcomeOf(created, 300)).toBe("pending");
-  await call("RequestVote", { clusterId: "c" });
-  expect(await peers.outcomeOf(created, 300)).toContain("cluster c is running, and calls this server");
-});
-
-test("N2: a new single member starts twelve seconds after the last call of a cluster that sent no claim", async () => {
-  const { peers, created, call } = bootstrapping(true);
-  await peers.pass(2000);
-  await call("RequestVote", { clusterId: "c" });
-  expect(await peers.outcomeOf(created, 11_900)).toBe("pending");
-  expect(await peers.outcomeOf(created, 300)).toBeUndefined();
-  const { identity } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
-  expect(identity.yieldsToClaims).toBe(true);
-  expect(peers.linesWith("warn")).toEqual([expect.stringContaining("another cluster has called")]);
+test("P19, N2: a new single member waits until twelve seconds after the last call of a cluster that sent no claim", async () => {
+  const { peers, created } = bootstrapping();
+  for (let calls = 0; calls < 2; calls++) {
+    await call(peers, "RequestVote", { clusterId: "c" });
+    expect(await peers.outcomeOf(created, 11_900)).toBe("pending");
+  }
+  expect(await peers.outcomeOf(created, 1200)).toMatchObject({ yieldsToClaims: true });
+  expect(peers.linesWith("warn")).toEqual([
+    expect.stringContaining(CALLED),
+    expect.stringContaining("another cluster has called"),
+  ]);
 });
 
 test("P19: a single member restores no backup after a call, because it would not yield to a later claim", async () => {
@@ -104,92 +81,68 @@ test("P19: a single member restores no backup after a call, because it would not
   const source = { open: async () => store, clusterId: null, point: null };
   const backup = await openArchiveSource(source, 0, countedReading(store));
   using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
-  const { peers, created, call } = bootstrapping(true, { ...EMPTY_ORIGIN, backupPath: "archive" });
-  await call("RequestVote", { clusterId: "c" });
-  expect(await peers.outcomeOf(created, 13_000)).toContain("cluster c is running, and calls this server");
+  const { peers, created } = bootstrapping({
+    creation: { ...ALONE, origin: { ...EMPTY_ORIGIN, backupPath: "archive" } },
+  });
+  await call(peers, "RequestVote", { clusterId: "c" });
+  expect([await peers.outcomeOf(created, 20_000), peers.linesWith(CALLED).length]).toEqual(["pending", 1]);
+  await call(peers, "Claim", MISDIRECTED);
+  expect(await peers.outcomeOf(created, 2000)).toMatchObject({ members: voters(0) });
 });
 
 test("P19: a claimed server waits for the members of the claim, and never bootstraps again", async () => {
-  const peers = new ScriptedPeers();
-  const { system, authenticator } = peers.server;
-  const start = mock(async (known: KnownMember | null) => known ?? Promise.reject(new ClaimedError(CLAIM)));
+  const { peers, created } = bootstrapping({ addresses: ["m0:1"] });
   peers.down(1, 2);
-  const search = {
-    system,
-    own: ["alias:1"],
-    contacts: [],
-    dialer: authenticator.dialer,
-    stop: peers.stop,
-    hasData: async () => false,
-  };
-  const started = startOrRejoin(search, start);
-  expect([await peers.outcomeOf(started, 3000), peers.linesWith("but no member responds").length]).toEqual([
-    "pending",
-    2,
-  ]);
-  peers.set(1, { lastApplied: 1, members: voters(1, 2) });
-  peers.set(2, { lastApplied: 2 });
-  start.mockImplementationOnce(() => Promise.reject(new RaftKvError("failedPrecondition", "not yet")));
-  expect(await peers.outcomeOf(started, 4000)).toEqual({
-    id: 0,
-    creation: { kind: "rejoin", clusterId: "c", members: CLAIM.members },
-  });
-  expect([
-    start.mock.calls.length,
-    peers.linesWith("will rejoin").length,
-    peers.linesWith("not yet").length,
-  ]).toEqual([3, 2, 1]);
+  await call(peers, "Claim", CLAIM);
+  expect(await peers.outcomeOf(created, 20_000)).toBe("pending");
+  expect(peers.linesWith("cluster c has no leader that answers")).toHaveLength(1);
+  peers.set(2, {});
+  expect(await peers.outcomeOf(created, 2000)).toBe("pending");
+  expect(peers.linesWith("waiting to rejoin")).toHaveLength(1);
+  peers.set(1, {});
+  expect(await peers.outcomeOf(created, 2000)).toMatchObject(REJOINED);
+  expect(peers.linesWith("will rejoin")).not.toBeEmpty();
 });
 
-test.each<[string, Partial<Identity>, boolean, number[], number, boolean]>([
-  ["has bootstrapped alone", {}, true, [0], 1, true],
-  ["has no --auto-rejoin", {}, false, [0], 1, false],
-  ["has further members", {}, true, [0, 1], 1, false],
-  ["was restored", { yieldsToClaims: undefined as never }, true, [0], 1, false],
-  ["was forced from that cluster", { formerClusters: ["c"] }, true, [0], 0, false],
-  ["is of that cluster", { clusterId: "c" }, true, [0], 0, false],
-])("P19: a claim at a running member that %s", async (_, fields, autoRejoins, ids, lines, ends) => {
+test.each<[string, Partial<Identity>, boolean, number[], boolean, boolean]>([
+  ["has bootstrapped alone", {}, true, [0], true, true],
+  ["has no --auto-rejoin", {}, false, [0], true, false],
+  ["has further members", {}, true, [0, 1], true, false],
+  ["was restored", { yieldsToClaims: undefined as never }, true, [0], true, false],
+  ["was forced from that cluster", { formerClusters: ["c"] }, true, [0], false, false],
+  ["is of that cluster", { clusterId: "c" }, true, [0], false, false],
+])("P19: a claim at a running member that %s", async (_, fields, rejoinsIfListed, ids, logs, ends) => {
   const peers = new ScriptedPeers();
   const { fs, files } = peers.server;
-  const identity: Identity = { clusterId: "own", serverId: 0, members: [], yieldsToClaims: true, ...fields };
-  const endings: unknown[] = [];
-  const end = ({ message }: RaftKvError): void =>
-    void endings.push([fs.exists(`${files.directory}/${CLAIMED_MARK}`), message]);
+  const identity = { ...YIELDING, ...fields };
   peers.own.configuration = voters(...ids);
-  await fs.makeDirectory(files.directory);
-  const handle = claimHandler({
-    ...peers.running,
-    fs,
-    files,
-    identity,
-    node: peers.node,
-    log: peers.log,
-    incidents: { claimed: () => {} },
-    autoRejoins,
-    end,
-  });
-  await handle(CLAIM, "m1");
-  const logged = peers.lines.length;
-  await handle(MISDIRECTED, "m1");
-  expect([logged, endings]).toEqual([
-    lines,
-    ends ? [[true, expect.stringContaining("remove --auto-rejoin")]] : [],
-  ]);
-  await handle({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
+  const { running, claim } = await serve(peers, identity, { rejoinsIfListed });
+  await claim(MISDIRECTED, "m1");
+  expect(await peers.outcomeOf(running, 1100)).toBe("pending");
+  await claim(CLAIM, "m1");
+  expect(await peers.outcomeOf(running, 1100)).toContain(ends ? "remove --auto-rejoin" : "pending");
+  expect(fs.exists(`${files.directory}/${CLAIMED_MARK}`)).toBe(ends);
+  expect(peers.linesWith("another cluster lists").length > 0).toBe(logs);
+  await claim({ ...CLAIM, clusterId: identity.clusterId, members: [] }, "m1");
   expect(peers.linesWith("a duplicate of this member")).toHaveLength(1);
 });
 
-test.each([[[]], [[1]], [[0, 2]]])(
-  "P19: a claim of member 1 that lists the members %j is refused",
-  async (ids) => {
-    const listener = new ClaimListener(new VirtualClock(), () => false);
-    const claim = (members: readonly number[]) =>
-      listener
-        .handlers()
-        .Claim({ clusterId: "c", id: 1, members: initialConfiguration(members) }, {} as CallContext);
-    await expect(claim(ids)).rejects.toThrow("a claim lists the claimed member and its sender");
-    expect(() => listener.refuseClaimed()).not.toThrow();
-    await claim([0, 1]);
-    expect(() => listener.refuseClaimed()).toThrow(ClaimedError);
-  },
-);
+test("P19: a past claim does not stop a cluster that shrinks to one member", async () => {
+  const peers = new ScriptedPeers();
+  const { running, claim } = await serve(peers, YIELDING, { rejoinsIfListed: true });
+  await claim(CLAIM, "m1");
+  await peers.pass(2000);
+  peers.own.configuration = voters(0);
+  expect(await peers.outcomeOf(running, 2000)).toBe("pending");
+});
+
+test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the members %j is refused", (ids) => {
+  const { clock, server } = new ScriptedPeers();
+  const callers = new Callers(clock, server.authenticator.dialer.network.resolver);
+  const claim = (members: readonly number[]): boolean =>
+    callers.accept({ clusterId: "c", id: 1, members: voters(...members) }, []);
+  expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");
+  expect(callers.takeClaim()).toBeNull();
+  claim([0, 1]);
+  expect([callers.takeClaim()?.id, callers.takeClaim(), callers.count]).toEqual([1, null, 1]);
+});

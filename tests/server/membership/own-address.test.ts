@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { PeerUrls } from "../../../src/net/peer-urls.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
-import { untilClusterReplaced } from "../../../src/server/lifecycle/steps/forcing.ts";
+import { serve } from "../lifecycle/scripted-member.ts";
 import { reportMove } from "../../../src/server/membership/moved-member.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
 import { capturedLog } from "../lifecycle/steps/captured-log.ts";
@@ -103,7 +103,7 @@ test.each([
     const peers = new ScriptedPeers();
     peers.own.leaderId = leaderId;
     peers.set(2, { clusterId: "other" });
-    const watching = untilClusterReplaced(peers.running, peers.stop);
+    const { running: watching } = await serve(peers);
     expect(await peers.outcomeOf(watching, 6500)).toBe("pending");
     expect(peers.requestsOf("Claim")).toMatchObject(
       Array.from({ length: claims }, () => ({ host: 2, id: 2, clusterId: "c" })),

@@ -17,6 +17,7 @@ import type { Resolver } from "../../../net/dialing/resolver.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { Recipient } from "../../../net/wire/wire.ts";
 import type { Incidents } from "../../recording/incidents.ts";
+import type { Intent } from "../model/intent.ts";
 
 /** A leader sends a claim every five seconds. Releases before 0.4 send none. */
 const CLAIM_MS = 12_000;
@@ -36,11 +37,22 @@ export class Callers {
     this.#resolver = resolver;
   }
 
-  /** See Recalled. A cluster that a stale name has led here may find its member before it sends a claim (N2). */
-  get calledBy(): string | null {
+  /** The last cluster that has sent Raft's messages; null: none has. */
+  get lastCaller(): string | null {
+    return this.#call?.clusterId ?? null;
+  }
+
+  /**
+   * See Recalled. A cluster that a stale name has led here may find its member before it sends a claim (N2), so calls expire. They last
+   * at a single member that restores a backup, because its cluster would not yield to a later claim.
+   */
+  calledBy(intent: Intent): string | null {
     const call = this.#call;
     if (call === null || call.clusterId === this.#claimant) return null;
-    return this.#clock.nowMs() < call.atMs + CLAIM_MS ? call.clusterId : null;
+    const creation = intent.kind === "manual" ? intent.creation : null;
+    const restoresAlone =
+      creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
+    return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_MS ? call.clusterId : null;
   }
 
   /** Returns the last claim, once. */

@@ -42,14 +42,14 @@ type Wanted = Pick<Survey, "view" | "wanted" | "failure">;
 
 export class Observer {
   readonly #options: MemberOptions;
-  readonly #surveyor: Surveyor;
+  readonly #surveyor: () => Surveyor;
   readonly #callers: Callers;
   readonly #clock: Clock;
   #recalled: Recalled = NOTHING_RECALLED;
   #waitingSinceMs: number | null = null;
   #ledAtMs: number;
 
-  constructor(options: MemberOptions, surveyor: Surveyor, callers: Callers) {
+  constructor(options: MemberOptions, surveyor: () => Surveyor, callers: Callers) {
     this.#options = options;
     this.#surveyor = surveyor;
     this.#callers = callers;
@@ -83,6 +83,9 @@ export class Observer {
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#ledAtMs,
     };
+    // A cluster repeats its claim as long as it holds.
+    if (local.kind === "files" && local.phase === "serving")
+      this.#recalled = { ...this.#recalled, claimedAs: null };
     return { step: decide(facts), facts };
   }
 
@@ -106,7 +109,7 @@ export class Observer {
     changes: Partial<SurveyQuery> = {},
   ): Promise<Survey> {
     const { intent } = this.#options;
-    const answers = await takeSurvey(this.#surveyor, { ...this.#queryOf(local, wanted), ...changes });
+    const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
     // On a platform nobody bootstraps, so a member that does not say where it waits is converting the files of etcd.
     const peers = answers.map((answer): SurveyedPeer => {
@@ -156,7 +159,7 @@ export class Observer {
     const leader = cluster?.members.find(({ address }) => address === cluster.leader);
     if (!cluster || !leader || !isInUse(local) || memberOf(cluster.members, local.id) !== null) return false;
     const confirmed = await confirmLeader(
-      this.#surveyor.authenticator,
+      this.#surveyor().authenticator,
       local.clusterId,
       leader.id,
       leader.address,
@@ -176,7 +179,7 @@ export class Observer {
   #withCallers(): Recalled {
     const claim = this.#callers.takeClaim();
     if (claim !== null) this.#recalled = recallClaim(this.#recalled, claim);
-    return { ...this.#recalled, calledBy: this.#callers.calledBy };
+    return { ...this.#recalled, calledBy: this.#callers.calledBy(this.#options.intent) };
   }
 }
 

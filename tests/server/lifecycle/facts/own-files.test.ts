@@ -6,15 +6,23 @@ import {
   finishPuttingAway,
   listRemoved,
   markFiles,
-  ownFiles,
   putAway,
-  type Mark,
   type Place,
 } from "../../../../src/server/lifecycle/facts/own-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { readLocal } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import type { Mark } from "../../../../src/server/lifecycle/model/facts.ts";
+import { AUTOMATIC } from "../scripted-member.ts";
 import { voters } from "../steps/scripted-peers.ts";
 
 const REMOVED: Mark = { clusterId: "a", id: 1, standing: "removed" };
+
+async function ownFiles(place: Place): Promise<Mark | null> {
+  const local = await readLocal(place, AUTOMATIC);
+  return local.kind === "empty"
+    ? null
+    : { clusterId: local.clusterId, id: local.id, standing: local.standing };
+}
 
 async function withFiles(mark: Mark, disk = new MemoryDisk()): Promise<Place> {
   const place = { fs: disk.mount(), stateDirectory: "/data" };

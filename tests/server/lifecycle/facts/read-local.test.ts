@@ -8,37 +8,54 @@ import {
   RETIRED_MARK,
 } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import type { ServerOptions } from "../../../../src/server/options.ts";
-import {
-  findAddedMember,
-  findLostMember,
-  serverIn,
-} from "../../../../src/server/lifecycle/steps/locating.ts";
-import { chooseStart, gatherFacts } from "../../../../src/server/lifecycle/model/decide.ts";
+import { serverIn } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import type { ManualIntent } from "../../../../src/server/lifecycle/model/intent.ts";
+import { BOOTSTRAP, CONTACTS, IDENTITY, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
-const IDENTITY = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
+const start = startsWithoutServing();
 
-test.each<[string, Partial<ServerOptions>, string[]]>([
-  ["resume", {}, [CLAIMED_MARK]],
-  ["resume", { autoRejoins: true }, []],
-  ["rebuild", {}, [DAMAGE_MARK]],
-  ["rejoin", {}, [DAMAGE_MARK, RETIRED_MARK]],
-  ["refuse", { autoRejoins: true }, [RETIRED_MARK, CLAIMED_MARK]],
-  ["refuse", {}, [RETIRED_MARK, OTHER_HISTORY_MARK]],
-  ["create", { id: 1 }, []],
-  ["create", { creation: { kind: "convert" } as never }, [OTHER_HISTORY_MARK]],
-  ["force", { forced: { bump: 0 } }, [OTHER_HISTORY_MARK]],
-])("the start is to %s with the flags %j and the marks %j", async (step, flags, marks) => {
-  const { fs, files, process } = new ScriptedPeers().server;
+test.each<[string, Partial<ManualIntent>, string[]]>([
+  ["intact", {}, [CLAIMED_MARK]],
+  ["intact", { rejoinsIfListed: true }, []],
+  ["damaged", {}, [DAMAGE_MARK]],
+  ["retired", {}, [DAMAGE_MARK, RETIRED_MARK]],
+  ["remove --auto-rejoin", { rejoinsIfListed: true }, [RETIRED_MARK, CLAIMED_MARK]],
+  ["history", {}, [RETIRED_MARK, OTHER_HISTORY_MARK]],
+  ["--bootstrap", { id: 1 }, []],
+  ["intact", { force: { bump: 0 } }, [OTHER_HISTORY_MARK]],
+])("a start finds %p with the intent %j and the marks %j", async (found, intent, marks) => {
+  const peers = new ScriptedPeers();
+  const { fs, files } = peers.server;
+  peers.down(1, 2);
   await createServerStorage(fs, "/state", IDENTITY);
-  for (const mark of marks) await fs.writeFile(`${files.directory}/${mark}`, Buffer.of());
-  const choose = async (): Promise<string> =>
-    chooseStart(await gatherFacts(fs, { ...process.options, ...flags }));
-  expect(await choose()).toBe(step);
+  const outcome = async (): Promise<string> => {
+    for (const mark of marks) await fs.writeFile(`${files.directory}/${mark}`, Buffer.of());
+    return peers.outcomeOf(
+      start(peers, intent).then(({ condition }) => condition),
+      1000,
+    );
+  };
+  expect(await outcome()).toContain(found);
   await new ForceMark(fs, "/state", 0).set();
-  expect(await choose()).toBe(step === "force" ? "refuse" : step);
+  expect(await outcome()).toContain(intent.force ? "history" : found);
 });
+
+test.each<ManualIntent["creation"]>([
+  BOOTSTRAP,
+  { kind: "join", id: 0, contacts: CONTACTS },
+  { kind: "rejoin", id: 0, clusterId: "c", members: IDENTITY.members },
+])(
+  "P7: a server that has files starts with them and asks no other server, in spite of $kind",
+  async (creation) => {
+    const peers = new ScriptedPeers({ contacts: CONTACTS });
+    const { fs, files } = peers.server;
+    await createServerStorage(fs, "/state", IDENTITY);
+    const before = await fs.readFile(files.stateFile);
+    expect(await peers.outcomeOf(start(peers, { creation, rejoinsIfListed: true }))).toMatchObject(IDENTITY);
+    expect([await fs.readFile(files.stateFile), peers.requestsOf("Status")]).toEqual([before, []]);
+  },
+);
 
 test("a data directory names its member, also with a damaged state file, unless it is one of config.ini", async () => {
   const { fs } = new ScriptedPeers().server;
@@ -53,40 +70,31 @@ test("a data directory names its member, also with a damaged state file, unless 
     await expect(serverIn(fs, directory)).rejects.toThrow("addresses are in config.ini");
 });
 
-function searching() {
-  const peers = new ScriptedPeers();
-  const search = {
-    clock: peers.clock,
-    own: ["m7:2380"],
-    contacts: ["m1:2380", "m2:2380"],
-    stop: peers.stop,
-    dialer: peers.server.authenticator.dialer,
-  };
-  return { peers, search };
-}
-
-test("a member finds its id at the server that has applied most, and a leader's answer is final", async () => {
-  const { peers, search } = searching();
-  expect(await peers.outcomeOf(findAddedMember(search), 10)).toContain("it was not added");
-  peers.set(2, { lastApplied: 9, members: voters(1, 2, 7), unstarted: voters(7) });
-  expect(await peers.outcomeOf(findAddedMember(search), 10)).toMatchObject({
-    id: 7,
-    creation: { kind: "join" },
-  });
-  expect(await peers.outcomeOf(findLostMember(search), 10)).toMatchObject({
-    id: 7,
-    creation: { kind: "rejoin", members: voters(1, 2, 7) },
-  });
-});
+test.each([
+  ["added", "it was not added", JOINED],
+  ["lost", "has no member with this peer URL", REJOINED],
+] as const)(
+  "a member that was %s finds its id at the leader, whose answer is final",
+  async (kind, why, identity) => {
+    const peers = new ScriptedPeers({ contacts: CONTACTS });
+    const intent = { addresses: ["m7:2380"], creation: { kind } };
+    expect(await peers.outcomeOf(start(peers, intent), 100)).toContain(why);
+    peers.set(1, { members: voters(1, 2, 7), unstarted: voters(7) });
+    peers.answers.Reincarnate = () => ({ index: 20, term: 3, members: voters(1, 2, 7) });
+    expect(await peers.outcomeOf(start(peers, intent), 100)).toMatchObject({ ...identity, serverId: 7 });
+  },
+);
 
 test("without a leader, the search for an id ends after ten seconds or with a stop", async () => {
-  const { peers, search } = searching();
+  const peers = new ScriptedPeers({ contacts: CONTACTS });
+  const search = (): Promise<unknown> => start(peers, { addresses: ["m7:2380"], creation: { kind: "lost" } });
   peers.down(1);
-  const found = findLostMember(search);
+  const found = search();
   expect(await peers.outcomeOf(found, 9900)).toBe("pending");
-  expect(await peers.outcomeOf(found, 200)).toContain("has no member with this peer URL");
-  expect(peers.requestsOf("Status").length).toBeWithin(190, 210);
+  expect(await peers.outcomeOf(found, 400)).toContain("has no member with this peer URL");
+  expect(peers.requestsOf("Status").length).toBeWithin(45, 55);
   peers.down(2);
-  peers.stopping.abort();
-  expect(await peers.outcomeOf(findLostMember(search), 10)).toContain("no other member responds");
+  expect(await peers.outcomeOf(search(), 10_400)).toContain("no other member responds");
+  peers.clock.setTimer(100, () => peers.stopping.abort());
+  expect(await peers.outcomeOf(search(), 400)).toContain("stopped before");
 });

@@ -4,8 +4,10 @@ import { formatPeers } from "../../../../src/base/config/peers.ts";
 import { initialConfiguration, type Configuration } from "../../../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
-import { absentMembers } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
-import { createServer } from "../../../../src/server/lifecycle/steps/creation.ts";
+import {
+  absentMembers,
+  bootstrap as createServer,
+} from "../../../../src/server/lifecycle/steps/bootstrap.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
@@ -52,7 +54,6 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
     await createServer(
       server,
       {
-        kind: "bootstrap",
         members: membersOf(ids),
         sharedFlags: "--peers",
       },
@@ -214,11 +215,4 @@ test("P10: a waiting server refuses the id of a cluster with other --peers", asy
   stop.abort();
   expect(await created).toMatchObject({ code: "unavailable" });
   expect(await server.fs.listDirectory(STATE_DIR)).toEqual([]);
-});
-
-test("P7: a server that has files starts without the others", async () => {
-  const servers = [0, 1, 2].map((id) => newServer(basePort, id));
-  const [clusterId] = await Promise.all(servers.map((server) => bootstrap(server)));
-  await stopFakes();
-  for (const server of servers) expect(await bootstrap(server)).toBe(clusterId);
 });

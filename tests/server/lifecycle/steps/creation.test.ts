@@ -6,8 +6,10 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import { savedUsers } from "../../../../src/engine/storage/users-file.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
-import type { Creation } from "../../../../src/server/options.ts";
-import { createServer } from "../../../../src/server/lifecycle/steps/creation.ts";
+import type { BootstrapStep, JoinStep, RejoinStep } from "../../../../src/server/lifecycle/model/intent.ts";
+import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
+import { join } from "../../../../src/server/lifecycle/steps/joining.ts";
+import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
 import { encodeUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import { capturedLog } from "./captured-log.ts";
 import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
@@ -18,19 +20,21 @@ import { callOnce } from "../../../../src/net/probe.ts";
 import { checkDisk } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { countedReading } from "../../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../../backup/archive/sample-archive.ts";
-import { createOrForce } from "../../../../src/server/lifecycle/steps/forcing.ts";
+import { BOOTSTRAP, startsWithoutServing } from "../scripted-member.ts";
 
-const REJOIN: Creation = { kind: "rejoin", clusterId: "c", members: voters(0, 1, 2) };
-const JOIN: Creation = { kind: "join", contacts: ["m1:2380", "m2:2380"] };
-const BOOTSTRAP = {
-  kind: "bootstrap",
-  members: voters(0, 1, 2),
-  sharedFlags: "flags",
-} as const;
+type Creation = BootstrapStep | JoinStep | RejoinStep;
+
+const start = startsWithoutServing();
+
+const REJOIN: Creation = { kind: "rejoin", id: 0, clusterId: "c", members: voters(0, 1, 2) };
+const JOIN: Creation = { kind: "join", id: 0, contacts: ["m1:2380", "m2:2380"] };
 const WAITING = { clusterId: "", peers: formatPeers(BOOTSTRAP.members), supportedVersion: SUPPORTED_VERSION };
 
 function create(peers: ScriptedPeers, creation: Creation, maxMs: number = 100): Promise<string | void> {
-  return peers.outcomeOf(createServer(peers.server, creation, peers.stop), maxMs);
+  const { server, stop } = peers;
+  if (creation.kind === "join") return peers.outcomeOf(join(server, creation.contacts, stop), maxMs);
+  if (creation.kind === "rejoin") return peers.outcomeOf(rejoin(server, creation), maxMs);
+  return peers.outcomeOf(bootstrap(server, creation, stop), maxMs);
 }
 
 test.each<[string, Creation, Partial<ServerStatus>, object]>([
@@ -184,7 +188,7 @@ test("a failed bootstrap leaves no files of its own, and keeps those that were t
   );
   const attempt = () =>
     peers.outcomeOf(
-      createServer({ ...peers.server, fs }, { ...BOOTSTRAP, members: voters(0) }, peers.stop),
+      bootstrap({ ...peers.server, fs }, { ...BOOTSTRAP, members: voters(0) }, peers.stop),
       100,
     );
   expect([await attempt(), await fs.listDirectory("/state")]).toEqual([expect.stringContaining("EIO"), []]);
@@ -197,7 +201,6 @@ test("a failed bootstrap leaves no files of its own, and keeps those that were t
 });
 
 test("B4: --restore and --rejoin that are left in a command are logged", async () => {
-  using logged = capturedLog();
   const peers = new ScriptedPeers();
   await createServerStorage(peers.server.fs, "/state", {
     clusterId: "forced",
@@ -206,9 +209,11 @@ test("B4: --restore and --rejoin that are left in a command are logged", async (
     members: voters(0),
   });
   for (const backupPath of [null, "backup"])
-    await create(peers, { ...BOOTSTRAP, origin: { token: null, backupPath, bump: 0 } });
-  await create(peers, REJOIN);
-  expect(logged.lines).toEqual([
+    await peers.outcomeOf(
+      start(peers, { creation: { ...BOOTSTRAP, origin: { token: null, backupPath, bump: 0 } } }),
+    );
+  await peers.outcomeOf(start(peers, { creation: REJOIN }));
+  expect(peers.lines).toEqual([
     expect.stringContaining("nothing was restored"),
     expect.stringContaining("--rejoin has no effect"),
   ]);
@@ -245,7 +250,7 @@ test("P6: the check of a disk writes and syncs a new file, and leaves none", asy
 });
 
 test("P9: a waiting member takes one id, and ignores a claim that overtakes it", async () => {
-  const peers = new ScriptedPeers({ id: 1, autoRejoins: true });
+  const peers = new ScriptedPeers();
   const members = [
     { id: 0, address: "m1:2380", voter: true },
     { id: 1, address: "m0:2380", voter: true },
@@ -254,13 +259,13 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   const call = (method: "Claim" | "Bootstrap") =>
     callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 100);
   peers.down(1);
-  const created = createServer(peers.server, { ...BOOTSTRAP, members }, peers.stop);
+  const created = start(peers, { creation: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
   await peers.pass(10);
   await peers.outcomeOf(call("Claim"), 10);
   expect(await peers.outcomeOf(created, 100)).toBe("pending");
   expect(await peers.outcomeOf(call("Bootstrap"), 10)).toMatchObject({ success: true });
   expect(await peers.outcomeOf(call("Bootstrap"), 10)).toContain("has received an id already");
-  expect(await peers.outcomeOf(created, 100)).toBeUndefined();
+  expect(await peers.outcomeOf(created, 100)).toMatchObject({ clusterId: "new" });
   expect((await openServerStorage(peers.server.fs, "/state", 1)).recovered.identity).not.toHaveProperty(
     "yieldsToClaims",
   );
@@ -268,13 +273,9 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
 
 test("B6: --force-new-cluster is ignored with a warning in an empty directory, and does not skip the checks of other flags", async () => {
   const peers = new ScriptedPeers();
-  const force = (creation: Creation) =>
-    peers.outcomeOf(
-      createOrForce({ ...peers.server, log: peers.log }, creation, { bump: 0 }, peers.stop),
-      100,
-    );
+  const force = (creation: Creation) => peers.outcomeOf(start(peers, { creation, force: { bump: 0 } }), 100);
   expect([await force({ ...BOOTSTRAP, members: voters(0) }), peers.linesWith("is ignored").length]).toEqual([
-    undefined,
+    expect.objectContaining({ members: voters(0) }),
     1,
   ]);
   expect(await force(REJOIN)).toContain("not to c");

@@ -2,84 +2,67 @@ import { expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
 import { ForceMark } from "../../../../src/server/lifecycle/facts/force-mark.ts";
-import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
-import {
-  createOrForce,
-  heedRefusal,
-  untilClusterReplaced,
-} from "../../../../src/server/lifecycle/steps/forcing.ts";
-import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { forceNewCluster } from "../../../../src/server/lifecycle/steps/forcing.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
-import { systemClock } from "../../../../src/server/system.ts";
+import { ALONE, IDENTITY, serve, startsWithoutServing } from "../scripted-member.ts";
+import { ScriptedPeers, voters } from "./scripted-peers.ts";
 import { longTest } from "../../../long-test.ts";
 
-const NEVER = new AbortController().signal;
+const start = startsWithoutServing();
+const FORCE = { force: { bump: 0 } };
+const NEW_ID = /^\w{8}-0000-/;
 
-async function memberOfThree(basePort: number): Promise<NewServer> {
-  const server = newServer(basePort, 0);
-  const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
-  await createServerStorage(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
-  return server;
+/** The other members are down. */
+async function memberOfThree(): Promise<ScriptedPeers> {
+  const peers = new ScriptedPeers();
+  peers.down(1, 2);
+  await createServerStorage(peers.server.fs, STATE_DIR, IDENTITY);
+  return peers;
 }
 
-/** Resolves to the id of the cluster after a start with the flag. */
-async function force(server: NewServer): Promise<string | undefined> {
-  await heedRefusal(server.fs, { ...server, forced: { bump: 0 } });
-  await createOrForce({ ...server, log: server.system.createLogger("server") }, null, { bump: 0 }, NEVER);
-  return (await readIdentities(server.fs, STATE_DIR))[0]?.clusterId;
+/** Resolves to the id of the cluster after a start with the flag, or to the error. */
+function force(peers: ScriptedPeers): Promise<string | undefined> {
+  return peers.outcomeOf(
+    start(peers, FORCE).then(({ clusterId }) => clusterId),
+    1000,
+  );
 }
 
 test("B6: the flag acts again only after a start without it", async () => {
-  const server = await memberOfThree(await freePorts(3));
-  const first = await force(server);
-  expect(first).not.toBe("old");
-  expect(await force(server)).toBe(first);
-  await new ForceMark(server.fs, STATE_DIR, 0).clear();
-  expect(await force(server)).not.toBe(first);
+  const peers = await memberOfThree();
+  const first = await force(peers);
+  expect(first).toMatch(NEW_ID);
+  expect([await force(peers), peers.linesWith("is ignored").length]).toEqual([first, 1]);
+  await new ForceMark(peers.server.fs, STATE_DIR, 0).clear();
+  const second = await force(peers);
+  expect(second).toMatch(NEW_ID);
+  expect(second).not.toBe(first);
 });
 
 test("B6: a server that got its files with the flag is not forced at its next start", async () => {
-  const server = newServer(await freePorts(1), 0);
-  const members = initialConfiguration([0]);
-  const cluster = { members, clusterId: "first", sharedFlags: "" };
-  await createOrForce(
-    { ...server, log: server.system.createLogger("server") },
-    { kind: "bootstrap", ...cluster },
-    { bump: 0 },
-    NEVER,
-  );
-  expect(await force(server)).toBe("first");
+  const peers = new ScriptedPeers();
+  await peers.outcomeOf(start(peers, { ...FORCE, creation: { ...ALONE, clusterId: "first" } }), 100);
+  expect(await force(peers)).toBe("first");
 });
 
 test("B6: the flag is refused while another member leads the cluster, and then until a start without it", async () => {
-  const basePort = await freePorts(3);
-  const server = await memberOfThree(basePort);
-  const other = await FakeMember.start(basePort + 2, { id: 2, clusterId: "old", role: "leader" });
-  try {
-    await expect(force(server)).rejects.toThrow(/is refused: server 2 at .* leads the cluster/);
-    other.status = { ...other.status, role: "follower" };
-    await expect(force(server)).rejects.toThrow("waits for an operator");
-    await heedRefusal(server.fs, { ...server, forced: null });
-    expect(await force(server)).not.toBe("old");
-  } finally {
-    await other.close();
-  }
+  const peers = await memberOfThree();
+  peers.set(1, {});
+  expect(await force(peers)).toMatch(/is refused: server 1 at .* leads the cluster/);
+  peers.set(1, { role: "follower", leaderId: 0 });
+  expect(await force(peers)).toContain("waits for an operator");
+  await peers.outcomeOf(start(peers, {}));
+  expect(await force(peers)).toMatch(NEW_ID);
 });
 
 test("B6: a force heeds a member that only another one lists", async () => {
-  const basePort = await freePorts(4);
-  const members = initialConfiguration([0, 1, 2, 3], (id) => `127.0.0.1:${basePort + id}`);
-  const status = { clusterId: "old", members, lastLogTerm: 0 };
-  const known = await FakeMember.start(basePort + 1, { ...status, id: 1 });
-  const added = await FakeMember.start(basePort + 3, { ...status, id: 3, lastLogIndex: 5 });
-  try {
-    await expect(force(await memberOfThree(basePort))).rejects.toThrow(/server 3 .* more complete log/);
-  } finally {
-    await Promise.all([known.close(), added.close()]);
-  }
+  const peers = await memberOfThree();
+  const status = { members: voters(0, 1, 2, 3), lastLogTerm: 0, leaderId: 0 };
+  peers.set(2, status);
+  peers.set(3, { ...status, lastLogIndex: 5 });
+  expect(await force(peers)).toMatch(/server 3 .* more complete log/);
 });
 
 longTest("B6: a force heeds a member that leaves its first connections unanswered", async () => {
@@ -87,10 +70,15 @@ longTest("B6: a force heeds a member that leaves its first connections unanswere
   const accepted = Promise.withResolvers<void>();
   const sockets: Socket[] = [];
   const silent = createServer((socket) => {
-    // One for the status, and one for the files.
-    if (sockets.push(socket.on("error", () => {})) === 2) accepted.resolve();
+    sockets.push(socket.on("error", () => {}));
+    accepted.resolve();
   }).listen(basePort + 2, "127.0.0.1");
-  const outcome = force(await memberOfThree(basePort)).catch(String);
+  const server = { ...newServer(basePort, 0), log: new ScriptedPeers().log };
+  const members = initialConfiguration([0, 1, 2], (id) => `127.0.0.1:${basePort + id}`);
+  await createServerStorage(server.fs, STATE_DIR, { clusterId: "old", serverId: 0, members });
+  const outcome = forceNewCluster(server, new ForceMark(server.fs, STATE_DIR, 0), 0, "new", null).catch(
+    String,
+  );
   await accepted.promise;
   silent.close();
   const other = await FakeMember.start(basePort + 2, { id: 2, clusterId: "old", role: "leader" });
@@ -103,22 +91,14 @@ longTest("B6: a force heeds a member that leaves its first connections unanswere
 });
 
 test("B7: a member stops beside the survivor of its cluster, but not beside that of another one", async () => {
-  const basePort = await freePorts(2);
-  const survivor = await FakeMember.start(basePort + 1, { id: 1, clusterId: "new", role: "leader" });
-  survivor.formerClusters = ["old"];
-  const configuration = initialConfiguration([0, 1], (id) => `127.0.0.1:${basePort + id}`);
-  const pollOnce = (clusterId: string): Promise<void> => {
-    const stop = new AbortController();
-    const status = () => (stop.abort(), { id: 0, leaderId: null, configuration } as RaftStatus);
-    return untilClusterReplaced(
-      { clock: systemClock, ...newServer(basePort, 0), node: { status }, clusterId },
-      stop.signal,
-    );
-  };
-  try {
-    await expect(pollOnce("old")).rejects.toThrow("has replaced cluster old with --force-new-cluster");
-    expect(await pollOnce("unrelated")).toBeUndefined();
-  } finally {
-    await survivor.close();
-  }
+  const peers = new ScriptedPeers();
+  peers.set(1, { clusterId: "new", members: voters(1) });
+  peers.answers.CheckPeer = () => ({ formerClusters: ["unrelated"] });
+  const { running } = await serve(peers);
+  expect(await peers.outcomeOf(running, 2000)).toBe("pending");
+  peers.answers.CheckPeer = () => ({ formerClusters: ["c"] });
+  const why = "has replaced cluster c with --force-new-cluster";
+  expect(await peers.outcomeOf(running, 2000)).toContain(why);
+  peers.down(1, 2);
+  expect(await peers.outcomeOf(start(peers, {}), 100)).toContain(why);
 });

@@ -3,7 +3,7 @@ import type { RaftKvError } from "../../../../src/base/errors.ts";
 import { putOutcome } from "../../../../src/client/attempt-outcome.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { RpcClient } from "../../../../src/net/rpc-client.ts";
-import { createServer } from "../../../../src/server/lifecycle/steps/creation.ts";
+import { join as createServer } from "../../../../src/server/lifecycle/steps/joining.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
@@ -35,7 +35,7 @@ afterEach(async () => {
 /** Joins with the follower as the only contact, unless `ports` names others. Returns "joined" or the error. */
 async function join(server: NewServer, stop = NEVER, ports = [basePort]): Promise<unknown> {
   const contacts = ports.map((port) => `127.0.0.1:${port}`);
-  return createServer(server, { kind: "join", contacts }, stop).then(
+  return createServer(server, contacts, stop).then(
     () => "joined",
     (error: unknown) => error,
   );
@@ -139,14 +139,6 @@ test("P10: contacts that belong to different clusters are refused", async () => 
   expect(await join(newServer(basePort, ID), AbortSignal.abort(), [basePort, basePort + 1])).toMatchObject({
     message: expect.stringMatching(/belong to different clusters$/),
   });
-});
-
-test("P7: a server that has files starts with them and contacts no other server", async () => {
-  const server = newServer(basePort, ID);
-  await join(server);
-  leader.status = { ...leader.status, term: 9 };
-  expect(await join(server)).toBe("joined");
-  expect((await recover(server)).hardState.currentTerm).toBe(6);
 });
 
 longTest("F7: a client call to a server that is being created can be sent to another server", async () => {

@@ -3,7 +3,6 @@ import { createServer } from "node:net";
 import { nullIfExpected } from "../../../../src/base/errors.ts";
 import { INCARNATIONS_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import { createServer as createFiles } from "../../../../src/server/lifecycle/steps/creation.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { rejoin } from "../../../../src/server/lifecycle/steps/rejoin.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -138,16 +137,6 @@ test("P10: existing files are not overwritten", async () => {
   const server = lostServer();
   await createServerStorage(server.fs, STATE_DIR, IDENTITY);
   await expectRefusal(server, "failedPrecondition", /already exists/);
-  expect((await recover(server)).hardState).toMatchObject({ currentTerm: 0, abstainsUntil: null });
-});
-
-test("--rejoin that is left in a command keeps the files, and refuses those of another cluster", async () => {
-  const server = lostServer();
-  await createServerStorage(server.fs, STATE_DIR, IDENTITY);
-  const start = (clusterId: string): Promise<void> =>
-    createFiles(server, { ...CLUSTER, kind: "rejoin", clusterId }, new AbortController().signal);
-  await start(CLUSTER_ID);
-  await expect(start("other")).rejects.toThrow("belongs to cluster c, not to other");
   expect((await recover(server)).hardState).toMatchObject({ currentTerm: 0, abstainsUntil: null });
 });
 

@@ -3,62 +3,57 @@ import { expect, test } from "bun:test";
 import { formatPeers } from "../../../../src/base/config/peers.ts";
 import { askSeeds } from "../../../../src/frontend/seed-search.ts";
 import { callOnce } from "../../../../src/net/probe.ts";
-import { startOrRejoin } from "../../../../src/server/lifecycle/steps/auto-rejoin.ts";
 import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
-import { join } from "../../../../src/server/lifecycle/steps/joining.ts";
-import { findAddedMember } from "../../../../src/server/lifecycle/steps/locating.ts";
+import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
+const start = startsWithoutServing();
 const FLAGS = { sharedFlags: "flags" };
 const STRANGER = { clusterId: "other", role: "leader", term: 99, lastApplied: 999, members: voters(7, 8) };
 const contacts = ["m1:2380", "m2:2380"];
 /** The server under test, at m0, has the highest id. */
 const AS_LAST = voters(1, 2, 0).map(({ address }, id) => ({ id, address, voter: true }));
 
-function searchOf({ server: { system, authenticator }, clock, stop }: ScriptedPeers) {
-  return {
-    system,
-    clock,
-    stop,
-    contacts,
-    own: ["m0:2380"],
-    dialer: authenticator.dialer,
-    hasData: async () => false,
-  };
-}
-
-function waitingWithoutFirst() {
-  const peers = new ScriptedPeers({ id: 2, autoRejoins: true });
+function waitingWithoutFirst(rejoinsIfListed: boolean = true) {
+  const peers = new ScriptedPeers({ contacts });
   peers.down(1);
   peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
-  const started = startOrRejoin(searchOf(peers), async (known) => {
-    if (known !== null) return known.creation.kind;
-    await bootstrap(peers.server, { ...FLAGS, members: AS_LAST }, peers.stop);
-    return "bootstrap";
-  });
+  const started = start(peers, { creation: { ...BOOTSTRAP, id: 2, members: AS_LAST }, rejoinsIfListed });
   return { peers, started };
 }
 
 test("a waiting member joins after its `member add` while the first member is down", async () => {
   const { peers, started } = waitingWithoutFirst();
   expect(await peers.outcomeOf(started, 15_000)).toBe("pending");
-  peers.set(2, { members: AS_LAST, unstarted: AS_LAST.slice(2) });
-  expect(await peers.outcomeOf(started, 3000)).toBe("join");
+  peers.set(2, { members: AS_LAST, unstarted: AS_LAST.slice(2), role: "leader" });
+  expect(await peers.outcomeOf(started, 3000)).toMatchObject(JOINED);
 });
 
-test.each(["bootstrap", "rejoin"])(
-  "P9: a listed first member waits for a late id, and rejoins without: %s",
-  async (way) => {
-    const { peers, started } = waitingWithoutFirst();
+test.each([
+  [false, 9000],
+  [true, 3000],
+])(
+  "P9: a listed first member with --auto-rejoin (%p) takes an id that is %d ms late",
+  async (rejoins, lateMs) => {
+    const { peers, started } = waitingWithoutFirst(rejoins);
     await peers.pass(100);
     peers.set(2, { members: AS_LAST });
-    expect(await peers.outcomeOf(started, 9000)).toBe("pending");
+    expect(await peers.outcomeOf(started, lateMs)).toBe("pending");
     const id = { clusterId: "c", peers: formatPeers(AS_LAST) };
-    if (way === "bootstrap")
-      void callOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
-    expect(await peers.outcomeOf(started, 5000)).toBe(way);
+    void callOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
+    expect(await peers.outcomeOf(started, 100)).toMatchObject({ clusterId: "c", members: AS_LAST });
   },
 );
+
+test("P9: a listed first member that gets no id rejoins", async () => {
+  const { peers, started } = waitingWithoutFirst();
+  await peers.pass(100);
+  peers.set(2, { members: AS_LAST });
+  expect(await peers.outcomeOf(started, 5000)).toBe("pending");
+  expect(peers.linesWith("will rejoin")).not.toBeEmpty();
+  peers.set(1, { id: 0, members: AS_LAST });
+  expect(await peers.outcomeOf(started, 2000)).toMatchObject(REJOINED);
+});
 
 test("P19: a claim reaches a waiting member whose flags name no running one", async () => {
   const { peers, started } = waitingWithoutFirst();
@@ -73,7 +68,8 @@ test("P19: a claim reaches a waiting member whose flags name no running one", as
     { clusterId: "c", id: 2, members },
     1000,
   );
-  expect(await peers.outcomeOf(started, 12_000)).toBe("rejoin");
+  expect(await peers.outcomeOf(started, 5000)).toBe("pending");
+  expect(peers.linesWith("will rejoin")).not.toBeEmpty();
 });
 
 test.each([
@@ -93,24 +89,23 @@ test.each([
   expect(await peers.outcomeOf(created, 1000)).toBeUndefined();
 });
 
-test("an added member finds its cluster beside the leader of another one, and joins", async () => {
-  const peers = new ScriptedPeers();
-  peers.set(2, STRANGER);
-  peers.down(1);
-  const found = findAddedMember(searchOf(peers));
-  expect(await peers.outcomeOf(found, 1000)).toBe("pending");
-  peers.set(1, { unstarted: voters(0) });
-  const known = { id: 0, creation: { kind: "join", contacts, clusterId: "c" } };
-  expect(await peers.outcomeOf(found, 100)).toMatchObject(known);
-  expect(
-    await peers.outcomeOf(
-      startOrRejoin(searchOf(peers), async (each) => each),
-      100,
-    ),
-  ).toMatchObject(known);
-  expect(await peers.outcomeOf(join(peers.server, contacts, peers.stop), 1000)).toBeUndefined();
-  expect(peers.requestsOf("ReadIndex")).toMatchObject([{ host: 1, clusterId: "c" }]);
-});
+test.each<[string, (peers: ScriptedPeers) => Promise<unknown>]>([
+  ["etcd's flags", (peers) => start(peers, { creation: { kind: "added" } })],
+  ["--auto-rejoin", (peers) => start(peers, { creation: BOOTSTRAP, rejoinsIfListed: true })],
+  ["--join", (peers) => start(peers, { creation: { kind: "join", id: 0, contacts } })],
+])(
+  "with %s, an added member finds its cluster beside the leader of another one, and joins",
+  async (_, begin) => {
+    const peers = new ScriptedPeers({ contacts });
+    peers.set(2, STRANGER);
+    peers.down(1);
+    const found = begin(peers);
+    expect(await peers.outcomeOf(found, 1000)).toBe("pending");
+    peers.set(1, { unstarted: voters(0) });
+    expect(await peers.outcomeOf(found, 2000)).toMatchObject(JOINED);
+    expect(peers.requestsOf("ReadIndex")).toMatchObject([{ host: 1, clusterId: "c" }]);
+  },
+);
 
 test("P10: a frontend takes the cluster that lists its addresses or has most of them, and never guesses", async () => {
   const peers = new ScriptedPeers();

@@ -1,0 +1,110 @@
+/** Runs the two loops of member 0 among scripted peers, without an engine. */
+import { afterAll, beforeAll, spyOn } from "bun:test";
+import { assert } from "../../../src/base/assert.ts";
+import { defaultConfig } from "../../../src/base/config/config.ts";
+import type { Identity } from "../../../src/engine/storage/identity.ts";
+import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
+import { readIdentities } from "../../../src/engine/storage/state-file.ts";
+import { callOnce } from "../../../src/net/probe.ts";
+import * as files from "../../../src/server/files.ts";
+import { claimHandler } from "../../../src/server/lifecycle/facts/callers.ts";
+import { readLocal } from "../../../src/server/lifecycle/facts/read-local.ts";
+import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
+import type { Condition } from "../../../src/server/lifecycle/model/facts.ts";
+import {
+  type AutomaticIntent,
+  type BootstrapStep,
+  EMPTY_ORIGIN,
+  type ManualIntent,
+  RESUME_ONLY,
+} from "../../../src/server/lifecycle/model/intent.ts";
+import { ServingLoop } from "../../../src/server/lifecycle/serving-loop.ts";
+import type { ServerOptions } from "../../../src/server/options.ts";
+import { type ServingParts, newProcess } from "../../../src/server/server.ts";
+import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
+
+export const CONTACTS: readonly string[] = ["m1:2380", "m2:2380"];
+export const IDENTITY: Identity = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
+export const BOOTSTRAP: BootstrapStep = {
+  kind: "bootstrap",
+  id: 0,
+  members: voters(0, 1, 2),
+  sharedFlags: "flags",
+};
+export const ALONE: BootstrapStep = { ...BOOTSTRAP, members: voters(0) };
+export const AUTOMATIC: AutomaticIntent = {
+  kind: "automatic",
+  self: { name: "m0", address: "m0:2380", url: "http://m0:2380" },
+  peers: { founders: async () => [], at: () => null, ordinalOf: () => null },
+  platform: null,
+  order: "",
+  origin: EMPTY_ORIGIN,
+};
+
+/** What the identity shows of the way in which member 0 has got its files from the scripted cluster. */
+export const REJOINED = { clusterId: "c", incarnation: 20 };
+export const JOINED = { clusterId: "c", members: [] };
+
+type Start = (
+  peers: ScriptedPeers,
+  intent: Partial<ManualIntent>,
+) => Promise<Partial<Identity> & { readonly condition: Condition }>;
+
+class WouldServe extends Error {}
+
+/** Returns a start that ends where the member would open its files, and describes them. Call it at the top of a test file. */
+export function startsWithoutServing(): Start {
+  const spies = new DisposableStack();
+  beforeAll(() => {
+    spies
+      .use(spyOn(files, "openFiles"))
+      .mockImplementation((_, condition) => Promise.reject(new WouldServe(condition)));
+  });
+  afterAll(() => spies.dispose());
+  return async (peers, intent) => {
+    const end = await startMember(optionsOf(peers, intent)).catch((error: unknown) => error);
+    if (!(end instanceof WouldServe)) throw end;
+    const [identity] = await readIdentities(peers.server.fs, "/state");
+    return { ...identity, condition: end.message as Condition };
+  };
+}
+
+interface Serving {
+  readonly running: Promise<string | null>;
+  readonly claim: ReturnType<typeof claimHandler>;
+}
+
+/** Gives the member files, and runs its serving loop. `peers.own` is the status of its node. */
+export async function serve(
+  peers: ScriptedPeers,
+  identity: Identity = IDENTITY,
+  intent: Partial<ManualIntent> = {},
+): Promise<Serving> {
+  const { fs } = peers.server;
+  await createServerStorage(fs, "/state", identity);
+  const process = newProcess(optionsOf(peers, intent));
+  const local = await readLocal(peers.server, process.options.intent);
+  assert(local.kind === "files", "the files were created");
+  const node = { status: () => peers.own, termAt: () => 1, health: { damagedValues: 0 } };
+  const loop = new ServingLoop(process, local, { files: { fs, identity }, node } as unknown as ServingParts);
+  return { running: loop.run(peers.stop), claim: claimHandler(process, identity, peers.node) };
+}
+
+/** Calls the member as another one does. Resolves as `outcomeOf`. */
+export async function call(
+  peers: ScriptedPeers,
+  method: "Claim" | "RequestVote" | "Bootstrap",
+  request: object,
+): Promise<unknown> {
+  await peers.pass(10);
+  return peers.outcomeOf(callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 1000), 10);
+}
+
+export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualIntent>): ServerOptions {
+  return {
+    ...server.process.options,
+    system: server.system,
+    config: defaultConfig(),
+    intent: { ...RESUME_ONLY, addresses: ["m0:2380"], ...intent },
+  };
+}
