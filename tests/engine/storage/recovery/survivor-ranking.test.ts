@@ -1,14 +1,39 @@
 import { expect, test } from "bun:test";
-import { bestSurvivor, type Candidate } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
+import {
+  type RankedFiles,
+  isLessComplete,
+  rankSurvivors,
+  rankedFilesOf,
+} from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
 
-const log = (lastLogTerm: number, lastLogIndex: number) => ({ lastLogTerm, lastLogIndex });
+function log(term: number | undefined, index: number, more: Partial<RankedFiles> = {}): RankedFiles {
+  return { last: { term, index }, damagedValues: 0, mayVote: true, ...more };
+}
 
-test.each<[string, Omit<Candidate, "id">[], number | undefined]>([
-  ["the longest log", [log(2, 96), log(2, 100), log(2, 50)], 1],
-  ["a later term before a longer log", [log(2, 100), log(3, 90)], 1],
-  ["the longest log, if a member reports no term", [log(3, 90), { lastLogIndex: 100 }], 1],
-  ["intact values among equal logs", [{ ...log(2, 9), damagedValues: 1 }, log(2, 9), log(2, 9)], 1],
-  ["at least one entry", [log(0, 0)], undefined],
-])("the survivor has %s", (_, logs, expected) => {
-  expect(bestSurvivor(logs.map((each, id) => ({ ...each, id })))?.id).toBe(expected);
+test.each<[string, RankedFiles[], number[]]>([
+  ["the longest log", [log(2, 96), log(2, 100), log(2, 50)], [1, 0, 2]],
+  ["a later term before a longer log", [log(2, 100), log(3, 90)], [1, 0]],
+  ["the longest log, if a member reports no term", [log(3, 90), log(2, 95), log(undefined, 100)], [2, 1, 0]],
+  ["a longer log before intact values", [log(2, 9, { damagedValues: 1 }), log(2, 8)], [0, 1]],
+  [
+    "intact values among equal logs",
+    [log(2, 9, { damagedValues: 1 }), log(2, 9, { mayVote: false })],
+    [1, 0],
+  ],
+  ["a log that has not lost its end", [log(2, 9, { mayVote: false }), log(2, 9)], [1, 0]],
+  ["the first of equal members", [log(2, 9), log(2, 9)], [0, 1]],
+])("the ranking prefers %s", (_, logs, expected) => {
+  expect(rankSurvivors(logs).map((each) => logs.indexOf(each))).toEqual(expected);
+});
+
+test("lengths decide if either log has no term", () => {
+  expect(isLessComplete(log(undefined, 1).last, log(2, 2).last)).toBe(true);
+  expect(isLessComplete(log(2, 1).last, log(undefined, 2).last)).toBe(true);
+  expect(isLessComplete(log(2, 2).last, log(2, 2).last)).toBe(false);
+});
+
+test("a status has all that the ranking needs", () => {
+  const status = { lastLogIndex: 9, lastLogTerm: 2, damagedValues: 3, abstains: true };
+  expect(rankedFilesOf(status)).toEqual(log(2, 9, { damagedValues: 3, mayVote: false }));
+  expect(rankedFilesOf({ lastLogIndex: 9, abstains: false })).toEqual(log(undefined, 9));
 });

@@ -1,0 +1,107 @@
+/** A row of a table test lists the changes that lead from a first start of m0 to its facts. */
+import {
+  type Facts,
+  type Holder,
+  NOBODY_ASKED,
+  NOTHING_RECALLED,
+  type OwnFiles,
+  type Recalled,
+  type Survey,
+  type SurveyedPeer,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import {
+  type AutomaticIntent,
+  type Intent,
+  type ManualIntent,
+  RESUME_ONLY,
+  automaticOf,
+} from "../../../../src/server/lifecycle/model/intent.ts";
+import type { ClusterRecord, PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerName } from "./examples.ts";
+
+export type Change = (facts: Facts) => Partial<Facts>;
+
+export const VIEW: PlatformView = { wantedSize: 3, record: null, order: "", upgradeCommand: "" };
+export const MANUAL = firstStart({ ...RESUME_ONLY, addresses: [addressOf(0)] }, null);
+export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
+export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
+
+function firstStart(intent: Intent, platformView: PlatformView | null): Facts {
+  const survey = {
+    ...NOBODY_ASKED,
+    view: platformView,
+    wanted: [0, 1, 2].map(peerName),
+    peers: [found("empty", 1), found("empty", 2)],
+  };
+  return {
+    intent,
+    local: NO_FILES,
+    survey,
+    recalled: NOTHING_RECALLED,
+    waitedMs: 60_000,
+    leaderlessMs: 60_000,
+  };
+}
+
+export function changed(facts: Facts, changes: readonly Change[]): Facts {
+  const result = { ...facts };
+  for (const change of changes) Object.assign(result, change(result));
+  return result;
+}
+
+export function all(...changes: readonly Change[]): Change {
+  return (facts) => changed(facts, changes);
+}
+
+export function set(more: Partial<Facts>): Change {
+  return () => more;
+}
+
+export function flags(more: Partial<ManualIntent> | Partial<AutomaticIntent>): Change {
+  return ({ intent }) => ({ intent: { ...intent, ...more } as Intent });
+}
+
+export function files(more: Partial<OwnFiles> = {}): Change {
+  return ({ local }) => ({ local: { ...(local.kind === "files" ? local : FILES), ...more } });
+}
+
+/** The member has files, and has read its log. */
+export function log(more: Partial<Holder> = {}): Change {
+  return files({ log: holder(0, more) });
+}
+
+export function serving(more: Partial<Holder> = {}): Change {
+  return all(log(more), files({ phase: "serving" }));
+}
+
+export function recalls(more: Partial<Recalled>): Change {
+  return ({ recalled }) => ({ recalled: { ...recalled, ...more } });
+}
+
+export function surveyed(more: Partial<Survey>): Change {
+  return ({ survey }) => ({ survey: { ...NOBODY_ASKED, ...survey, ...more } });
+}
+
+/** All other addresses are silent. */
+export function peers(...answers: readonly SurveyedPeer[]): Change {
+  return surveyed({ peers: answers });
+}
+
+export function view(more: Partial<PlatformView>): Change {
+  return (facts) => surveyed({ view: { ...VIEW, ...facts.survey?.view, ...more } })(facts);
+}
+
+export function size(wantedSize: number): Change {
+  return all(
+    view({ wantedSize }),
+    surveyed({ wanted: Array.from({ length: wantedSize }, (_, id) => peerName(id)) }),
+  );
+}
+
+export function record(clusterId: string, more: Partial<ClusterRecord> = {}): Change {
+  return view({ record: { clusterId, replaced: [], version: "1", ...more } });
+}
+
+export function order(text: string): Change {
+  return (facts) => (automaticOf(facts.intent).platform === null ? flags : view)({ order: text })(facts);
+}

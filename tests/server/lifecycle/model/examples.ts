@@ -1,0 +1,114 @@
+/** Parts of the facts of the members m0, m1 and so on. By default, three of them have cluster "a", with 10 entries up to term 2. */
+import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
+import {
+  type Holder,
+  type NoFiles,
+  type OwnFiles,
+  type SurveyedPeer,
+  bareHolder,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import {
+  type AutomaticIntent,
+  type BootstrapStep,
+  EMPTY_ORIGIN,
+} from "../../../../src/server/lifecycle/model/intent.ts";
+import { orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import type { PeerName, Platform } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { Remedy, Step } from "../../../../src/server/lifecycle/model/step.ts";
+
+export const NO_FILES: NoFiles = { kind: "empty", earlier: null, refusedOrder: "" };
+export const FILES: OwnFiles = {
+  kind: "files",
+  clusterId: "a",
+  id: 0,
+  standing: "member",
+  refusedOrder: "",
+  condition: "intact",
+  lastForce: "none",
+  listed: [],
+  formerClusters: [],
+  yieldsToClaims: false,
+  log: "unread",
+  phase: "closed",
+};
+export const PLATFORM: Platform = { read: neverCalled, swap: neverCalled };
+
+function neverCalled(): never {
+  throw new Error("the model is pure");
+}
+
+export function addressOf(id: number): string {
+  return `m${id}:1`;
+}
+
+export function ordinalOf(address: string): number | null {
+  return /^m\d+:1$/.test(address) ? Number(address.slice(1, -2)) : null;
+}
+
+export function peerName(id: number): PeerName {
+  return { name: `m${id}`, address: addressOf(id), url: "" };
+}
+
+export function voters(...ids: readonly number[]): Configuration {
+  return ids.map((id) => ({ id, address: addressOf(id), voter: true }));
+}
+
+export function holder(id: number, more: Partial<Holder> = {}): SurveyedPeer & Holder {
+  const bare = bareHolder("a", more.last ?? { index: 10, term: 2 });
+  return { ...bare, id, address: addressOf(id), mayVote: true, members: voters(0, 1, 2), ...more };
+}
+
+export function leader(id: number, more: Partial<Holder> = {}): SurveyedPeer & Holder {
+  return holder(id, { leaderId: id, ...more });
+}
+
+export function found(kind: Exclude<SurveyedPeer["kind"], "holder">, id: number): SurveyedPeer {
+  const address = addressOf(id);
+  return kind === "starting" ? { kind, address, hasFiles: true } : { kind, address };
+}
+
+export function automatic(id: number, platform: Platform | null, order: string): AutomaticIntent {
+  const peers = { founders: neverCalled, at: peerName, ordinalOf };
+  return { kind: "automatic", self: peerName(id), peers, platform, order, origin: EMPTY_ORIGIN };
+}
+
+export function bootstrapOf(id: number, founders: readonly number[]): BootstrapStep {
+  return { kind: "bootstrap", id, members: voters(...founders), sharedFlags: "flags" };
+}
+
+/** Returns a step in a few words. The advised remedy follows "->". */
+export function stepText(step: Step): string {
+  switch (step.kind) {
+    case "serve":
+      return `serve${step.rival ? ` beside ${step.rival.clusterId}` : ""}${remedyText(step.advice?.remedy)}`;
+    case "wait":
+      return `wait ${step.obstacle}${remedyText(step.advice?.remedy)}`;
+    case "refuse":
+    case "fence":
+      return `${step.kind} ${step.why}`;
+    case "giveUp":
+      return `giveUp ${step.standing}`;
+    case "join":
+    case "rejoin":
+      return `${step.kind} ${step.clusterId} as ${step.id}`;
+    case "apply":
+      return `apply at ${step.leader}`;
+    case "found":
+      return step.order ? `found ${step.order.kind}` : "found";
+    case "force":
+      return step.isCopy ? "force copy" : "force";
+    case "bootstrap":
+      return step.origin?.bump ? "bootstrap bumped" : "bootstrap";
+    case "refuseOrder":
+      return step.needsRead ? "refuseOrder after read" : "refuseOrder";
+    default:
+      return step.kind;
+  }
+}
+
+function remedyText(remedy: Remedy | null | undefined): string {
+  if (!remedy) return "";
+  if (remedy.kind === "scale") return ` -> scale ${remedy.size}`;
+  if (remedy.kind === "awaitMember") return ` -> await ${remedy.name}`;
+  return ` -> ${remedy.kind === "removeOrder" ? remedy.kind : orderText(remedy)}`;
+}
