@@ -207,6 +207,8 @@ export const RESIZING_FAULTS = [
   "lookupsFail",
   "nameMisleads",
   "orderOutdated",
+  "orderForSome",
+  "withoutPlatform",
 ] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;

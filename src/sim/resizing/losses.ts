@@ -11,7 +11,7 @@ import type { Installation } from "./installation.ts";
 const ORDER = /recover=([^\s"']+)/;
 const SCALE = /--replicas=(\d+)/;
 /** Longer than the timeout of a client. */
-const CALLS_END_MS = 2500;
+export const CALLS_END_MS = 2500;
 const REPEAT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 

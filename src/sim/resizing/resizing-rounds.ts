@@ -1,5 +1,5 @@
 /**
- * A run whose members join by themselves, as the pods of a StatefulSet. Each round has one event, perhaps with a disturbance beside it.
+ * A run whose members join by themselves, as the pods of a StatefulSet or without a platform. Each round has one event, perhaps with a disturbance beside it.
  * At most one cluster accepts writes, and only an order loses any (service-clients.ts). No pod exits in a loop (stateful-set.ts). The
  * wanted size is reached, and wanted members stay (installation.ts).
  */
@@ -10,10 +10,13 @@ import { Volume } from "../lifecycle/volume.ts";
 import { PHASE } from "../trace.ts";
 import { Installation } from "./installation.ts";
 import { loseAllVolumes, loseMajority, returnLoneCopy, shrinkTooFar } from "./losses.ts";
+import { check } from "../checks/violation.ts";
+import { loseMajorityWithoutPlatform } from "./without-platform.ts";
 
 type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 
 const SILENCE_MS = 12_000;
+const ADVISED_FORCE = /(?:recover=|--replace-cluster )\S+:force:/;
 
 const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
   /** A change may overtake the one before it. */
@@ -45,6 +48,9 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
     site.cutOff.add(host);
     await site.sleep(SILENCE_MS);
     site.cutOff.delete(host);
+    // Such an order would make the majority drop its writes.
+    const isHasty = (line: string): boolean => line.startsWith(`${host}:`) && ADVISED_FORCE.test(line);
+    check("One cluster", !set.log.some(isHasty), () => `${host} advises a force in a short partition`);
   },
 
   async recordDeleted({ site, set: { platform } }) {
@@ -72,7 +78,8 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   },
 
   shrunkTooFar: shrinkTooFar,
-  majorityLost: loseMajority,
+  majorityLost: (installation) =>
+    (installation.set.hasPlatform ? loseMajority : loseMajorityWithoutPlatform)(installation),
   allVolumesLost: loseAllVolumes,
 };
 
@@ -83,26 +90,43 @@ const NEEDING_THREE: ReadonlySet<ResizingEvent> = new Set([
   "majorityLost",
 ]);
 
+const WITHOUT_PLATFORM: readonly ResizingEvent[] = [
+  "rolledOut",
+  "podSilent",
+  "volumeDeleted",
+  "volumeReturned",
+  "majorityLost",
+];
+
 /** Rejects with Violation. */
 export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: number): Promise<void> {
   const { random, settings, faults, record } = site.environment;
-  const installation = new Installation(site, outcomes);
+  const hasPlatform = settings.lifecycle?.includes("withoutPlatform") !== true || random.chance(0.6);
+  if (!hasPlatform) faults.count("withoutPlatform");
+  const installation = new Installation(site, outcomes, hasPlatform);
   const { set } = installation;
-  const kinds = RESIZING_EVENTS.filter((kind) => settings.lifecycle?.includes(kind));
+  const kinds = (hasPlatform ? RESIZING_EVENTS : WITHOUT_PLATFORM).filter((kind) =>
+    settings.lifecycle?.includes(kind),
+  );
   if (installation.happens("answersLost", 0.5)) set.platform.loss = 0.2;
   if (installation.happens("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
-  await set.scale(Math.min(site.machines.length, random.pick([1, 1, 2, 3, 3, 5])));
+  await set.scale(
+    Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),
+  );
   await installation.disturb();
   await installation.settle();
   for (let left = rounds; left > 0; left--) {
-    const [kind = "resized"] = random.chance(0.3) && kinds.includes("resized") ? [] : random.shuffle(kinds);
+    const usual = hasPlatform ? "resized" : "majorityLost";
+    const [kind = usual] = random.chance(0.3) && kinds.includes(usual) ? [] : random.shuffle(kinds);
     if (NEEDING_THREE.has(kind) && set.pods.length < 3) {
       await (kind === "volumeReturned" ? returnLoneCopy(installation) : set.scale(3));
       await installation.settle();
     }
     record({ subject: PHASE, what: kind });
     faults.count(kind);
-    await Promise.all([installation.disturb(), EVENTS[kind](installation)]);
+    // Without a record, founders that lose their disks while they cannot hear the others begin an empty cluster.
+    const isUndisturbed = !hasPlatform && kind === "majorityLost";
+    await Promise.all([isUndisturbed ? null : installation.disturb(), EVENTS[kind](installation)]);
     await installation.settle();
     faults.count("recovered");
   }

@@ -30,6 +30,9 @@ function peerAt(ordinal: number): PeerName {
 
 export class StatefulSet {
   readonly platform: SimPlatform;
+  readonly hasPlatform: boolean;
+  /** Without a platform, the order in the flags of each pod. Default: that of `platform`. */
+  readonly orders: Map<Machine, string> = new Map();
   /** What the pods have logged since `forgetPast`. */
   log: string[] = [];
   /** The least size since `forgetPast`, other than 0. */
@@ -41,6 +44,7 @@ export class StatefulSet {
   /** Without a platform, the pods are the services of a compose file, and get the order as flags. */
   constructor(site: Site, hasPlatform: boolean = true) {
     this.#site = site;
+    this.hasPlatform = hasPlatform;
     this.platform = new SimPlatform(site.environment);
     for (const [ordinal, pod] of site.machines.entries()) {
       pod.flags.autoRejoin = true;
@@ -48,7 +52,7 @@ export class StatefulSet {
         self: peerAt(ordinal),
         peers: PEERS,
         platform: hasPlatform ? this.platform.clientOf(clock) : null,
-        order: hasPlatform ? "" : this.platform.order,
+        order: hasPlatform ? "" : (this.orders.get(pod) ?? this.platform.order),
       });
       pod.onLog = (line) => this.log.push(line);
       pod.onExit = () => this.#countExit(pod);

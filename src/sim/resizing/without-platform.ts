@@ -1,0 +1,66 @@
+/** Losses of members that join by themselves without Kubernetes. The operator copies the printed order into the flags, member by member. */
+import { SYNC_MS } from "../lifecycle/disasters.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import { Volume } from "../lifecycle/volume.ts";
+import type { Installation } from "./installation.ts";
+import { CALLS_END_MS, advised } from "./losses.ts";
+
+const FLAG = /--replace-cluster ([^\s"'\\]+)/;
+const REPEAT_MS = 40_000;
+const CUT_OFF_MS = 12_000;
+
+/** Each lost member has an empty disk, or is down, and returns with its files and the order while the others are cut off. */
+export async function loseMajorityWithoutPlatform(installation: Installation): Promise<void> {
+  const { site, set, clients } = installation;
+  const { random } = site.environment;
+  // Half of the time, the founders are lost.
+  const pods = random.chance(0.5) ? set.pods.toReversed() : random.shuffle(set.pods);
+  const survivors = pods.slice(0, random.int(1, pods.length >> 1));
+  const lost = pods.slice(survivors.length);
+  const down = random.some(lost, random.pick([0, 0.5, 1]));
+  const kept = [...site.ledger.acknowledged];
+  for (const pod of survivors) await site.require(`${pod.host} has all writes`, () => clients.readAll(pod));
+  await site.sleep(SYNC_MS);
+  for (const pod of lost) {
+    pod.isMasked = down.includes(pod);
+    if (pod.isMasked) pod.kill();
+    else installation.lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
+  }
+  await site.sleep(CALLS_END_MS);
+  site.ledger.acknowledged = kept;
+  set.log = [];
+  const order = await followAdvice(installation, survivors);
+  for (const { host } of down.length > 0 ? survivors : []) site.cutOff.add(host);
+  for (const pod of down) {
+    set.orders.set(pod, order);
+    pod.isMasked = false;
+    pod.start();
+  }
+  await site.sleep(down.length > 0 ? CUT_OFF_MS : 0);
+  site.cutOff.clear();
+}
+
+/** Resolves to the order after which a survivor has acknowledged a write. Some members may get it late, or never. */
+async function followAdvice(installation: Installation, survivors: readonly Machine[]): Promise<string> {
+  const { site, set, clients } = installation;
+  const { random } = site.environment;
+  let order = "";
+  const give = async (pods: readonly Machine[]): Promise<void> => {
+    site.record(`gives the order ${order} to ${pods.map(({ host }) => host).join(", ")}`);
+    for (const pod of pods) set.orders.set(pod, order);
+    await Promise.all(pods.map((pod) => set.delete(pod)));
+  };
+  const serves = async (): Promise<boolean> =>
+    (await Promise.all(survivors.map((pod) => clients.put(pod)))).includes(true);
+  clients.expectsNewCluster = true;
+  await site.require("an order has replaced the cluster", async () => {
+    order = await advised(installation, FLAG);
+    if (installation.happens("orderForSome", 0.5)) {
+      await give(random.some(set.pods, 0.5));
+      if (await site.until(serves, random.int(0, REPEAT_MS))) return true;
+    }
+    await give(set.pods);
+    return site.until(serves, REPEAT_MS);
+  });
+  return order;
+}
