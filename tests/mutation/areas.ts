@@ -11,17 +11,17 @@ interface Area {
 /** A file belongs to the first area that has it. */
 const AREAS: Readonly<Record<string, Area>> = {
   start: {
-    sources: ["src/server/start/*.ts"],
-    tests: ["server/start/*", "cli/etcd/check"],
+    sources: ["src/server/lifecycle/**/*.ts"],
+    tests: ["server/lifecycle/**/*", "cli/etcd/check"],
   },
   rebuild: {
     sources: ["src/engine/storage/rebuild/*.ts", "src/engine/storage/log/end-mark.ts"],
     tests: [
       "engine/storage/{rebuild,recovery}/*",
       "engine/storage/log/end-mark",
-      "server/start/copies/roll-call",
+      "server/lifecycle/steps/roll-call",
       "engine/storage/file-scrubber",
-      "server/start/{rebuilding,damaged-member}",
+      "server/lifecycle/steps/{rebuilding,damaged-member}",
     ],
   },
   lineage: {
@@ -44,7 +44,7 @@ const AREAS: Readonly<Record<string, Area>> = {
       "backup/{archive,upkeep,agent}/*",
       "cli/commands/backup/archive-commands",
       "cli/commands/keys/undo-source",
-      "server/start/restoring",
+      "server/lifecycle/steps/restoring",
     ],
   },
   sessions: {

@@ -81,7 +81,7 @@ class MemberLoop {
         const running = this.#options.stop.aborted ? null : await this.#take(decision);
         if (running !== null) return running;
       } catch (error) {
-        await this.#afterFailure(expectedError(error), decision);
+        await this.#afterFailure(decision, expectedError(error));
       }
     }
     throw new RaftKvError("unavailable", "stopped before the member had started");
@@ -234,7 +234,7 @@ class MemberLoop {
   }
 
   /** Resolves when the next round is due. `decision` is null if the directory could not be read. */
-  async #afterFailure(error: RaftKvError, decision: Decision | null): Promise<void> {
+  async #afterFailure(decision: Decision | null, error: RaftKvError): Promise<void> {
     const { intent, stop, system } = this.#options;
     if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;
     const isAboutFiles =

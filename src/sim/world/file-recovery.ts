@@ -1,5 +1,5 @@
 /**
- * Gives a server of an engine run usable files, with the real code of server/start/: it joins, rebuilds or rejoins by calling the real
+ * Gives a server of an engine run usable files, with the real code of server/lifecycle/: it joins, rebuilds or rejoins by calling the real
  * handlers of the other servers. Its file operations take no time here. Lifecycle runs interrupt them.
  */
 import { serverHealth } from "../../api/http/member-health.ts";

@@ -5,12 +5,14 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import type { Identity } from "../../../src/engine/storage/identity.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
+import { STARTING_REASON } from "../../../src/client/server-clients.ts";
+import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";
 import { claimHandler } from "../../../src/server/lifecycle/facts/callers.ts";
 import { readLocal } from "../../../src/server/lifecycle/facts/read-local.ts";
 import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
-import type { Condition } from "../../../src/server/lifecycle/model/facts.ts";
+import type { Condition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
 import {
   type AutomaticIntent,
   type BootstrapStep,
@@ -81,10 +83,8 @@ export async function serve(
   intent: Partial<ManualIntent> = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
-  await createServerStorage(fs, "/state", identity);
   const process = newProcess(optionsOf(peers, intent));
-  const local = await readLocal(peers.server, process.options.intent);
-  assert(local.kind === "files", "the files were created");
+  const local = await createFiles(peers, identity);
   const node = { status: () => peers.own, termAt: () => 1, health: { damagedValues: 0 } };
   const loop = new ServingLoop(process, local, { files: { fs, identity }, node } as unknown as ServingParts);
   return { running: loop.run(peers.stop), claim: claimHandler(process, identity, peers.node) };
@@ -107,4 +107,19 @@ export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualInten
     config: defaultConfig(),
     intent: { ...RESUME_ONLY, addresses: ["m0:2380"], ...intent },
   };
+}
+
+export async function createFiles(
+  { server }: ScriptedPeers,
+  identity: Identity = IDENTITY,
+): Promise<OwnFiles> {
+  await createServerStorage(server.fs, "/state", identity);
+  const local = await readLocal(server, RESUME_ONLY);
+  assert(local.kind === "files", "the files were created");
+  return local;
+}
+
+/** Answers Status as a member that waits with files. */
+export function refuseAsStarting(): never {
+  throw new GrpcError(STATUS.unavailable, "is starting", [], STARTING_REASON);
 }

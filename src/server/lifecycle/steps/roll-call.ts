@@ -18,7 +18,7 @@ import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Term, MemberId } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
-import type { NewServer } from "../steps/new-server.ts";
+import type { NewServer } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
 import { holdersAmong } from "../model/facts.ts";

@@ -1,0 +1,83 @@
+import { expect, mock, test } from "bun:test";
+import { putAway } from "../../../../src/server/lifecycle/facts/own-files.ts";
+import { readLocal } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import {
+  type Facts,
+  NOBODY_ASKED,
+  NOTHING_RECALLED,
+  type SurveyedPeer,
+  bareHolder,
+  filesOf,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import { type MarkStep, saveMark } from "../../../../src/server/lifecycle/steps/marking.ts";
+import { AUTOMATIC, IDENTITY, createFiles } from "../scripted-member.ts";
+import { ScriptedPeers } from "./scripted-peers.ts";
+
+const address = "m1:2380";
+const REFUSE: MarkStep = { kind: "refuseOrder", text: "c@3:empty", needsRead: false };
+const ANSWERS: readonly SurveyedPeer[] = [
+  { ...bareHolder("d", { index: 1, term: 1 }), address },
+  { kind: "silent", address: "m2:2380" },
+];
+
+async function factsOf(peers: ScriptedPeers): Promise<Facts> {
+  const local = await createFiles(peers, { ...IDENTITY, formerClusters: ["a", "b"] });
+  const survey = { ...NOBODY_ASKED, peers: ANSWERS };
+  return { intent: AUTOMATIC, local, survey, recalled: NOTHING_RECALLED, waitedMs: 0, leaderlessMs: 0 };
+}
+
+test.each<[MarkStep, string, object]>([
+  [{ kind: "giveUp", standing: "outdated" }, "goes on", { standing: "outdated", contacts: [address] }],
+  [REFUSE, "goes on", { refusedOrder: REFUSE.text, standing: "member", condition: "intact" }],
+  [{ kind: "fence", why: "claimed", address }, "remove --auto-rejoin", { condition: "claimed" }],
+  [{ kind: "fence", why: "rival", address }, "cluster b by force, too", { condition: "forked" }],
+  [
+    { kind: "fence", why: "replaced", address },
+    "cluster c with --force-new-cluster",
+    { condition: "forked" },
+  ],
+])("the step %j outlasts a power loss", async (step, outcome, local) => {
+  const peers = new ScriptedPeers();
+  expect(await saveMark(peers.server, step, await factsOf(peers)).then(() => "goes on", String)).toContain(
+    outcome,
+  );
+  peers.disk.crash();
+  expect(await readLocal({ ...peers.server, fs: peers.disk.mount() }, AUTOMATIC)).toMatchObject(local);
+});
+
+test("B7: a member gives way even if its disk takes no mark, but an order is void only when that is saved", async () => {
+  const peers = new ScriptedPeers();
+  const facts = await factsOf(peers);
+  const place = { ...peers.server, fs: peers.disk.mount(() => ({ kind: "refuse", message: "EIO" })) };
+  await saveMark(place, { kind: "giveUp", standing: "replaced" }, facts);
+  await expect(saveMark(place, { kind: "fence", why: "replaced", address }, facts)).rejects.toThrow(
+    "this member stops",
+  );
+  await expect(saveMark(place, REFUSE, facts)).rejects.toThrow("EIO");
+});
+
+test("B9: on a platform, the record has the refused order", async () => {
+  const peers = new ScriptedPeers();
+  const view = { record: { clusterId: "c" } } as PlatformView;
+  const platform = { read: async () => view, swap: mock(async () => true) };
+  const facts = {
+    ...(await factsOf(peers)),
+    intent: { ...AUTOMATIC, platform },
+    survey: { ...NOBODY_ASKED, view },
+  };
+  await saveMark(peers.server, REFUSE, facts);
+  expect(platform.swap).toHaveBeenCalledWith(view.record, { clusterId: "c", refused: REFUSE.text });
+});
+
+test.each([true, false])(
+  "files that were put away show an earlier cluster if they were complete (%p)",
+  async (isComplete) => {
+    const peers = new ScriptedPeers();
+    const facts = await factsOf(peers);
+    await saveMark(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
+    await putAway(peers.server, isComplete ? filesOf(facts) : null);
+    const earlier = isComplete ? { clusterId: "c", addresses: [address] } : null;
+    expect(await readLocal(peers.server, AUTOMATIC)).toMatchObject({ kind: "empty", earlier });
+  },
+);
