@@ -204,10 +204,9 @@ function asLostMember(scene: Scene, order: ForceOrder): Step {
 
 function hasSurvivorGoneOn({ members, clusters, clusterId }: Scene, order: ForceOrder): boolean {
   const survivor = members.find(({ name }) => name === order.survivor);
+  // A survivor that only has a leader can still get the order later, when that leader is out of reach.
   if (survivor?.kind === "holder" && survivor.forceState === null)
-    return (
-      survivor.leaderId !== null || hasOutlived(survivor, order) || isRefused(order, survivor.refusedOrder)
-    );
+    return hasOutlived(survivor, order) || isRefused(order, survivor.refusedOrder);
   const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
   // An operator has removed the survivor since.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;

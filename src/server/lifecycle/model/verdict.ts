@@ -89,7 +89,9 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene)
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
-  if (mayServeElsewhere(members) && leaderlessMs < PARTITION_MS) return null;
+  // A member that is being repaired or forced does not tell who votes.
+  const mayBeCutOff = voters.length === 0 ? lost.length > 0 : mayServeElsewhere(members);
+  if (mayBeCutOff && leaderlessMs < PARTITION_MS) return null;
   return { kind: "force", clusterId, term, survivor: best.name, lost };
 }
 

@@ -195,6 +195,27 @@ table("automatic", AUTOMATIC, [
     "serve",
     [log(ALONE), peers(holder(1, { configurationIndex: 5, members: voters(0, 1) }))],
   ],
+  [
+    "a learner that is behind",
+    "serve",
+    [log({ members: voters(1) }), peers(leader(1, { configurationIndex: 5 }))],
+  ],
+  [
+    "a former only voter that abstains",
+    "serve",
+    [log({ ...ALONE, mayVote: false }), peers(leader(1, { configurationIndex: 5 }))],
+  ],
+  ["files that list other names", "serve", [files({ listed: ["x0:1", "x1:1"] })]],
+  [
+    "a founder beside stopped files of a later member",
+    "wait noLeader -> none:restore",
+    [peers(found("empty", 1), EMPTY_2, found("stopped", 4))],
+  ],
+  [
+    "a removal of files that are given up",
+    "putAway",
+    [files({ standing: "outdated" }), LED, surveyed({ isRemoved: true })],
+  ],
   ["a voter that is behind", "serve", [log(), peers(holder(1, { configurationIndex: 5 }))]],
 ]);
 
@@ -218,6 +239,47 @@ table("B9: advice", AUTOMATIC, [
   ["a blank member", "wait noLeader -> a@2:restore", [peers(holder(1, { isBlank: true }), EMPTY_2)]],
   ["a member that may not vote", "serve -> a@2:force:m1:m2", [serving({ mayVote: false }), peers(holder(1))]],
   ["a void order", "serve -> a@3:force:m0", [serving(), SURVIVES, files({ refusedOrder: "a@2:empty" })]],
+  [
+    "unknown voters and silence",
+    "wait noLeader",
+    [peers(holder(1, { members: [] })), set({ leaderlessMs: 5000 })],
+  ],
+  [
+    "unknown voters",
+    "wait noLeader -> a@2:force:m1",
+    [peers(holder(1, { members: [] }), EMPTY_2), set({ leaderlessMs: 5000 })],
+  ],
+  [
+    "a majority beside a longer, damaged log",
+    "serve",
+    [serving(), peers(holder(1, { ...LONGER, members: [] }), holder(2))],
+  ],
+  [
+    "silent founders that do not vote",
+    "serve -> a@2:force:m0:m1+m2+m4",
+    [serving({ members: voters(0, 3, 4) }), peers(found("empty", 3)), set({ leaderlessMs: 5000 })],
+  ],
+  [
+    "silence at guessed and former addresses",
+    "serve -> a@2:force:m0:m1",
+    [serving(), HAS_SEEN, peers(EMPTY_2, found("silent", 4))],
+  ],
+  ["files at an address that none lists", "wait noLeader -> a@2:force:m4:m1+m2", [peers(holder(4))]],
+  [
+    "its own former address",
+    "serve -> a@2:force:m5",
+    [serving(), flags({ self: peerName(5) }), size(0), surveyed({ view: null })],
+  ],
+  [
+    "the successor of replaced files",
+    "wait noLeader -> b@2:force:m1:m2",
+    [REPLACED, peers(holder(1, OTHER))],
+  ],
+  [
+    "files that do not tell their cluster",
+    "serve -> none:restore",
+    [files({ clusterId: "", log: "unreadable" })],
+  ],
   ["a short repair", "serve", [REPAIRING, EARLY]],
   ["a long repair", "examine", [REPAIRING]],
   ["broken files, at first", "examine", [BROKEN]],
@@ -281,7 +343,33 @@ table("B9: orders", AUTOMATIC, [
     "wait namedAsLost -> removeOrder",
     [NAMED_AS_LOST, peers(holder(1))],
   ],
-  ["released by a leader", "refuseOrder", [NAMED_AS_LOST, LED]],
+  [
+    "named as lost by a survivor that leads without the order",
+    "wait namedAsLost -> removeOrder",
+    [NAMED_AS_LOST, LED],
+  ],
+  [
+    "named as lost by a survivor that is being forced",
+    "wait namedAsLost -> a@3:force:m1:m2",
+    [NAMED_AS_LOST, peers(holder(1, { ...LATER, mayVote: false, forceState: "asking" }))],
+  ],
+  [
+    "an unconfirmed removal of the survivor",
+    "wait namedAsLost -> removeOrder",
+    [
+      NAMED_AS_LOST,
+      peers(holder(2, { members: voters(0, 2, 3) }), leader(4, { ...OTHER, members: voters(4) })),
+    ],
+  ],
+  [
+    "silence of a member that is not named",
+    "wait noLeader",
+    [log(), order("a@2:force:m0:m1"), SILENCE, EARLY],
+  ],
+  ["a leader after the log was read", "serve", [log(), SURVIVES_ALONE, LED]],
+  ["a member that starts", "wait noLeader", [order("a:restore"), peers(found("starting", 1), EMPTY_2)]],
+  ["a restore beside a silent first member", "wait noLeader", [AS_M1, order("a:restore"), SILENCE, EARLY]],
+  ["a given bump", "bootstrap bumped", [flags({ origin: { token: null, backupPath: "x", bump: 5 } })]],
   ["released by an election", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, LATER))]],
   ["released by a refusal", "refuseOrder", [NAMED_AS_LOST, peers(holder(1, { refusedOrder: "a@2:empty" }))]],
   [
@@ -379,6 +467,12 @@ table("M8: a platform with a record", changed(ON_PLATFORM, [record("a")]), [
     "a pending force beside a leader",
     "putAway",
     [PENDING_FORCE, peers(leader(1), holder(2, { clusterId: "c" }))],
+  ],
+  ["a pending force beside old files", "record", [PENDING_FORCE, SURVIVES, peers(holder(1), EMPTY_2)]],
+  [
+    "named as lost beside a single leader",
+    "wait namedAsLost -> removeOrder",
+    [NAMED_AS_LOST, peers(leader(2, { ...FIVE, ...LONGER }))],
   ],
   ["pending files of 0.5", "record", [PENDING_B]],
   [
