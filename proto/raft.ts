@@ -782,6 +782,7 @@ export interface ArchiveStatus {
   readonly proofAgeMs?: number;
   readonly lostHistory?: string;
   readonly choice?: string;
+  readonly reportedIndex?: number;
 }
 
 export interface ForgetArchiveArgs {

@@ -97,6 +97,35 @@ longTest("neither the size nor a restore changes the pods of members", async () 
   );
 });
 
+longTest.each([
+  ["", "", undefined],
+  ["recover=old:empty", "recover=old:empty", "a:restore"],
+  ["recover=old:empty", "recover=a:empty", "a:empty"],
+])("installed with %p and annotated with an order, an upgrade with %p sets the order %p", async (before, values, order) => {
+  const set = find(await render(before));
+  const annotations = { ...set.metadata.annotations, "raftkv/recover": "a:restore" };
+  const upgraded = await renderUpgrade([{ ...set, metadata: { ...set.metadata, annotations } }], 3, values);
+  expect<unknown>(find(upgraded).metadata.annotations?.["raftkv/recover"]).toBe(order);
+});
+
+longTest.each([
+  ["", "/var/lib/raftkv/archive"],
+  ["backup.enabled=false", ""],
+  [
+    "backup.archive=s3://b/p,backup.keySecret=k,backup.extraArgs={--interval=1s,--s3-region=r}",
+    "s3://b/p\n--archive-key=/run/raftkv-key/archive.key\n--s3-region=r",
+  ],
+])("with %p, the members know how to open the archive", async (values, archive) => {
+  expect(find(await render(values)).metadata.annotations).toMatchObject({ "raftkv/archive": archive });
+});
+
+longTest("each container that calls the members can tell that it is a copy", async () => {
+  const all = await render(`${FOLLOW},recover=a:restore`);
+  const pods = [find(all), find(all, "StatefulSet", "raftkv-backup"), find(all, "Job", "raftkv-follow")];
+  for (const container of pods.flatMap(({ spec }) => spec.template.spec.containers))
+    expect(JSON.stringify(container)).toMatch(/RAFTKV_CHART_NAMESPACE","value":"storage".*RAFTKV_POD_NAMESPACE/);
+});
+
 longTest("a restore accepts weak certificates if the backup agent does", async () => {
   const all = await render("recover=a:restore,backup.extraArgs[0]=--allow-weak-certificates");
   expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toContain("--allow-weak-certificates");

@@ -481,7 +481,14 @@ export class ClusterBackup {
       ...this.#watch.others,
       ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
     };
-    await this.#reader.source?.call("ReportArchived", report, REPORT_TIMEOUT_MS);
+    const { source, servedMs } = this.#reader;
+    if (source === null) return;
+    const send = (to: Source): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
+    // The last source may be lost with the majority, and the survivors compare their logs with the archive.
+    const isUnserved = report.isUnsure && clock.nowMs() > servedMs + SILENCE_MS;
+    const others = isUnserved ? this.#parts.sources.all.filter((other) => other !== source) : [];
+    for (const other of others) send(other).catch(nullIfExpected);
+    await send(source);
   }
 
   async #source(): Promise<Source> {

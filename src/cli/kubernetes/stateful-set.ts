@@ -2,9 +2,11 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
 import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
+import { refuseCopiedPod } from "./copied-pod.ts";
 
-/** Throws RaftKvError outside a pod. */
+/** Throws RaftKvError outside a pod, and in a copied one. */
 export function statefulSetPlatform(name: string, access: ApiAccess = podAccess()): Platform {
+  refuseCopiedPod();
   const api = new KubernetesApi(access);
   const recordName = `${name}-cluster`;
   return {
@@ -15,12 +17,12 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
         throw new RaftKvError("unavailable", `the namespace of this pod has no StatefulSet ${name}`);
       const record = await api.get("configmaps", recordName);
       const { annotations = {} } = set.metadata;
+      const archive = annotations["raftkv/archive"];
       return {
         wantedSize,
         record: record && recordOf(record),
         order: annotations["raftkv/recover"] ?? "",
-        upgradeCommand: annotations["raftkv/upgrade-command"] ?? "",
-        valuesPrefix: annotations["raftkv/values-prefix"] ?? "",
+        ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
       };
     },
 

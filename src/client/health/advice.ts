@@ -9,6 +9,7 @@ import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts"
 import { byId, nameSuffix, type Naming } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../../proto/raft.ts";
 import { rankSurvivors, rankedFilesOf } from "../../engine/storage/recovery/survivor-ranking.ts";
+import { type ArchiveSteps, archiveLocation, choiceText } from "./archive-choice.ts";
 
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
@@ -108,14 +109,33 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
   const force = isSupervised
     ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
     : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_FLAGS}"`;
+  const choice =
+    survivor &&
+    choiceText(
+      { name: naming.target(survivor.id), lastIndex: survivor.lastLogIndex, commitIndex: survivor.commitIndex },
+      members.flatMap(({ server }) => server?.archives ?? []),
+      (location) => manualArchiveSteps(location, isSupervised ? members.length : null),
+    );
   return (
     (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
     (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
     unrankedAdvice(members, survivor, naming) +
-    'An archive or a stopped member may have more: see "A lost majority" in the manual first.'
+    `${choice ?? "An archive may have more."} A stopped member may have a longer log: see "A lost majority" in the manual first.`
   );
+}
+
+/** `supervised` is the number of members that a frontend starts; null: each has a command of its own. */
+export function manualArchiveSteps(location: string, supervised: number | null): ArchiveSteps {
+  const restore =
+    supervised === null
+      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location, ...BUMP_FLAGS)}`
+      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...BUMP_FLAGS)}`;
+  return {
+    status: quotedCommand("raftkv", "backup", "status", location, "--json"),
+    restore: `${restore} (add the agent's options for keys and S3)`,
+  };
 }
 
 /** Returns the member with which a cluster should go on after it has lost its majority; null if none has an entry. */
@@ -163,9 +183,7 @@ export function discardAdvice(situation: Situation, id: number): string {
 
 /** Returns the sentences for a cluster that lacks the keys of a history in the archive with this name. */
 export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
-  // The name of a bucket may end with its endpoint. A name of --name does not tell where the archive is.
-  const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
-  const location = bucket ?? (name.startsWith("/") ? name : "ARCHIVE");
+  const location = archiveLocation(name);
   const source = ["--from-cluster", history, ...BUMP_FLAGS];
   return (
     `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +

@@ -4,9 +4,9 @@ import type { MemberStatus } from "../../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 import { emptiedAdvice } from "./advice.ts";
+import { isSilent } from "./archive-choice.ts";
 
-/** A working agent reports four times a second, and stays within a second or two of its interval. */
-const SILENT_MS = 5000;
+/** A working agent stays within a second or two of its interval. */
 const BEHIND_MS = 10_000;
 const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
 
@@ -95,10 +95,6 @@ function lagText(archive: ArchiveStatus): string {
   return mayLagMore || fault !== "" || isSilent(archive)
     ? "not known to be restorable"
     : "the archive has every write";
-}
-
-function isSilent({ reportAgeMs = Infinity }: ArchiveStatus): boolean {
-  return reportAgeMs >= SILENT_MS;
 }
 
 /** Members of release 0.3 report only a lag. */

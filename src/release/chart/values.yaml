@@ -161,7 +161,7 @@ metrics:
     enabled: false
     labels: {}
 
-# How you name this chart to Helm, or its parent if it is a subchart. It appears in the commands that members print.
+# How you name this chart to Helm, or its parent if it is a subchart. It appears in the commands that members of release 0.5 print.
 chartReference: ./chart
 
 # Keeps the names and selectors of kubernetes.yaml. See adopt.yaml.

@@ -1,15 +1,17 @@
 /** Puts the results of `decide` into words: why a member waits, the one command that ends that, and what the command loses. */
-import { unreachable } from "../../base/assert.ts";
-import { quotedCommand, saveCommand, shellWord } from "../../client/health/command-text.ts";
+import { defined, unreachable } from "../../base/assert.ts";
+import { manualArchiveSteps } from "../../client/health/advice.ts";
+import { type ArchiveSteps, type SurvivingLog, choiceText } from "../../client/health/archive-choice.ts";
+import { quotedCommand, saveCommand } from "../../client/health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { clustersAmong } from "./model/clusters.ts";
-import { type Facts, NOBODY_ASKED, holdersAmong } from "./model/facts.ts";
+import { type Facts, type Holder, NOBODY_ASKED, holdersAmong, ownLog } from "./model/facts.ts";
 import { type AutomaticIntent, automaticOf } from "./model/intent.ts";
-import { NO_CLUSTER, type Order, orderText, parseOrder } from "./model/order.ts";
+import { NO_CLUSTER, type ForceOrder, type Order, type Target, orderText, parseOrder } from "./model/order.ts";
 import { isFromElsewhere } from "./model/own-presence.ts";
-import type { AutoJoin, PeerName, PlatformView } from "./model/platform.ts";
+import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
-import { PARTITION_MS, isSilent } from "./model/verdict.ts";
+import { LEADERLESS_MS, PARTITION_MS, isSilent } from "./model/verdict.ts";
 
 /** `failure` is why the files could not be opened; null if that was not tried. */
 export function waitingText(
@@ -49,13 +51,9 @@ export function waitingText(
         `unless it has had this member. Only for a new cluster without data, start ${namesOf(wanted) || "its first members"}`
       );
     case "earlierCluster": {
-      const how = howToOrder(automaticOf(facts.intent), view, {
-        kind: "restore",
-        clusterId: NO_CLUSTER,
-        term: null,
-      });
+      const how = restoreText(automaticOf(facts.intent), view, { clusterId: NO_CLUSTER, term: null });
       const noEffect = advice === null ? "" : noEffectText(advice, facts);
-      return `${noEffect || "there has been a cluster here before."} To restore its backup, ${how}. With :empty in place of :restore, the cluster begins without any data`;
+      return `${noEffect || "there has been a cluster here before."} ${how}`;
     }
     case "noLeader": {
       if (advice !== null && remedy !== "") return leaderlessText(advice, facts);
@@ -124,25 +122,27 @@ function remedyText(advice: Advice, facts: Facts): string {
     case undefined:
       return silenceText(advice);
     case "awaitMember":
+      if (view?.archive?.length && parseOrder(order)?.kind === "restore")
+        return `The order ${order} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${howToSend(intent, view, order)}.`;
       return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
     case "scale":
-      return `The wanted size leaves voters out. Run ${kubectl(intent.self, "scale statefulset", "", `--replicas=${remedy.size}`)}, which loses nothing.`;
+      return `The wanted size leaves voters out. Run ${kubectl(intent.self, `scale statefulset ${setOf(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
     case "force": {
       const force = `${howToOrder(intent, view, remedy)} to go on with`;
       if (facts.local.kind === "files" && isFromElsewhere(intent, facts.local))
-        return `${silenceText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history.`.trim();
+        return `${silenceText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
       return (
         `${silenceText(advice)} Bringing the other members back with their files loses nothing. ` +
         `If their files are lost for good, ${force} those of ${remedy.survivor}. ` +
         "That loses the history, and the acknowledged writes that only the others had. " +
-        'An archive may have more: see "A lost majority" in the manual first.'
+        forceChoiceText(intent, view, advice, remedy)
       ).trim();
     }
     case "restore":
     case "empty":
-      return restoreText(intent, view, remedy);
+      return allLostText(intent, view, remedy);
   }
 }
 
@@ -163,33 +163,94 @@ function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {
   );
 }
 
-function restoreText(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
-  const how = howToOrder(intent, view, order);
-  if (view === null)
-    return `No member has usable files. To restore a backup, ${how} and --restore FILE. With :empty in place of :restore, the cluster begins without any data.`;
-  const anew = `To restore the source of ${view.order} instead, run ${kubectl(intent.self, "delete configmap", "-cluster")}.`;
+/** Returns what a member with a manual intent logs; "" unless it lacks a leader, and knows of an archive. */
+export function manualChoiceText({ local, leaderlessMs }: Facts): string {
+  const own = ownLog(local);
+  if (!own?.archives?.length || leaderlessMs < LEADERLESS_MS) return "";
+  const choice = choiceText(survivingLog("this member", own), own.archives, (location) => ({
+    ...manualArchiveSteps(location, null),
+    restore: 'follow "raftkv check"',
+  }));
+  return `cluster ${own.clusterId} has no leader. Run "raftkv check" before you force a new one. ${choice}`;
+}
+
+function survivingLog(name: string, { last, commitIndex = 0 }: Holder): SurvivingLog {
+  return { name, lastIndex: last.index, commitIndex };
+}
+
+function forceChoiceText(intent: AutomaticIntent, view: PlatformView | null, { members }: Advice, order: ForceOrder): string {
+  const holders = holdersAmong(members);
+  const survivor = defined(holders.find(({ name }) => name === order.survivor), "the survivor has files");
+  const reports = holders.flatMap(({ archives = [] }) => archives);
+  const unreported = view?.archive?.slice(0, 1).map((name) => ({ name })) ?? [];
+  const stepsFor = (location: string): ArchiveSteps => {
+    if (view === null) {
+      const flags = quotedCommand("--replace-cluster", orderText({ ...order, kind: "restore" }), "--restore", location);
+      const restore = `start all members with ${flags} (add the agent's options for keys and S3)`;
+      return { ...manualArchiveSteps(location, null), restore };
+    }
+    const archive = view.archive?.[0] === location ? view.archive : [location];
+    const save = kubectl(intent.self, `exec ${survivor.name}`, "--", "raftkv", "snapshot", "save", "-");
+    const volumes = holders.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
+    return {
+      status: atAgent(intent, "exec", "backup", "status", ...archive, "--json"),
+      restore:
+        `check it with ${atAgent(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
+        `and run ${kubectl(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
+    };
+  };
+  return choiceText(survivingLog(survivor.name, survivor), reports.length > 0 ? reports : unreported, stepsFor);
+}
+
+function allLostText(intent: AutomaticIntent, view: PlatformView | null, target: Target): string {
+  const how = restoreText(intent, view, target);
+  if (view === null) return `No member has usable files. ${how}`;
+  const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${setOf(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
-    `If they are lost for good, ${how} to restore this cluster's backup. That loses the history, and the writes ` +
-    "after the backup. With :empty in place of :restore, the cluster begins without any data." +
-    (view.order === `${NO_CLUSTER}:restore` ? ` ${anew}` : "")
+    `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER}:restore` ? anew : ""}`
   );
 }
 
-export function howToOrder({ self }: AutoJoin, view: PlatformView | null, order: Order): string {
-  if (view === null) return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}`;
-  const value = `recover=${orderText(order)}`;
-  if (view.upgradeCommand === "")
-    return `run ${kubectl(self, "annotate statefulset", "", "--overwrite", `raftkv/${value}`)}`;
-  const values = [`replicaCount=${view.wantedSize}`, value].map((each) => (view.valuesPrefix ?? "") + each);
-  return `run "${view.upgradeCommand} --set ${shellWord(values.join())}"`;
+function restoreText(intent: AutomaticIntent, view: PlatformView | null, target: Target): string {
+  const order: Order = { ...target, kind: "restore" };
+  const how = howToOrder(intent, view, order);
+  const empty = "With :empty in place of :restore, the cluster begins without any data.";
+  if (view === null) return `If you have a backup, ${how} and --restore FILE. ${empty}`;
+  if (view.archive?.length === 0)
+    return (
+      `This installation has no backup. To begin without any data, ${howToOrder(intent, view, { ...target, kind: "empty" })}. ` +
+      'For a snapshot of your own, see "A lost majority, or all volumes" in the manual.'
+    );
+  const condition = view.archive ? "To restore the backup" : "If a backup agent has written an ARCHIVE";
+  return `${condition}, ${how}. Then ${howToSend(intent, view, orderText(order))}. That loses the history, and the writes after the backup. ${empty}`;
 }
 
-/** The object has the name of the StatefulSet and `suffix`. A pod has the host name STATEFULSET-N.SERVICE.NAMESPACE.svc. */
-function kubectl({ address }: PeerName, action: string, suffix: string, ...words: readonly string[]): string {
-  const [pod = "", , namespace] = address.replace(/:\d+$/, "").split(".");
+function howToSend(intent: AutomaticIntent, { archive = ["ARCHIVE"] }: PlatformView, order: string): string {
+  const { address } = intent.peers.at(0) ?? intent.self;
+  const flags = [`--to=${address}`, `--order=${order}`, "--tls=/run/raftkv-tls"];
+  return `keep ${atAgent(intent, "exec -it", "snapshot", "restore", ...archive, ...flags)} running until the pods are ready`;
+}
+
+/** A pod cannot know how to call Helm for its installation, which may not even be a release. */
+function howToOrder(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
+  if (view === null) return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}`;
+  return `run ${kubectl(intent.self, `annotate statefulset ${setOf(intent)}`, "--overwrite", `raftkv/recover=${orderText(order)}`)}`;
+}
+
+function atAgent(intent: AutomaticIntent, exec: "exec" | "exec -it", ...args: readonly string[]): string {
+  return kubectl(intent.self, `${exec} ${setOf(intent)}-backup-0`, "--", "raftkv", ...args);
+}
+
+function setOf({ self }: AutomaticIntent): string {
+  return self.name.replace(/-?\d+$/, "");
+}
+
+/** A pod has the host name STATEFULSET-N.SERVICE.NAMESPACE.svc. */
+function kubectl({ address }: PeerName, action: string, ...args: readonly string[]): string {
+  const namespace = address.replace(/:\d+$/, "").split(".")[2];
   const place = namespace === undefined ? [] : ["-n", namespace];
-  return quotedCommand("kubectl", ...action.split(" "), pod.replace(/-?\d+$/, suffix), ...place, ...words);
+  return quotedCommand("kubectl", ...action.split(" "), ...place, ...args);
 }
 
 function namesOf(members: readonly { readonly name: string }[]): string {

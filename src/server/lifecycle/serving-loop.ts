@@ -11,7 +11,7 @@ import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { Resizer } from "../membership/resizer.ts";
 import type { ServerProcess } from "../options.ts";
 import type { MemberSupervision, ServingParts } from "../server.ts";
-import { adviceText, givenUpText, leaderlessText, noEffectText, waitingText } from "./advice.ts";
+import { adviceText, givenUpText, leaderlessText, manualChoiceText, noEffectText, waitingText } from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
 import type { Place } from "./facts/own-files.ts";
 import { type SurveyAnswer, holderOf } from "./facts/survey.ts";
@@ -197,7 +197,7 @@ export class ServingLoop implements MemberSupervision {
     const { incidents, options } = this.#server;
     if (rival !== null)
       incidents.claimed({ clusterId: rival.clusterId, id: -1, members: [...rival.members] });
-    if (options.intent.kind === "manual") return;
+    if (options.intent.kind === "manual") return this.#log.warn(manualChoiceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
     if (advice === null) return;
@@ -223,6 +223,8 @@ export class ServingLoop implements MemberSupervision {
       abstains,
       members: configuration,
       configurationIndex,
+      commitIndex: this.#node.status().commitIndex,
+      archives: this.#node.feed.archive.statuses(),
       damagedValues: this.#node.health.damagedValues,
     });
   }

@@ -4,7 +4,6 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
 import type { Environment } from "../environment.ts";
 
-const UPGRADE_COMMAND = "helm upgrade m chart --reuse-values";
 const TIMEOUT_MS = 1000;
 
 export class SimPlatform {
@@ -29,7 +28,7 @@ export class SimPlatform {
       read: () =>
         this.#call(clock, () => {
           const { wantedSize, record, order } = this;
-          return { wantedSize, record, order, upgradeCommand: UPGRADE_COMMAND };
+          return { wantedSize, record, order };
         }),
       swap: (former, next) => this.#call(clock, () => this.#swap(former, next)),
     };

@@ -1,11 +1,11 @@
-/** An API server on loopback with one namespace, and the files of a service account for it. */
+/** An API server with one namespace, and the files of a service account for it. */
 import type { ApiAccess, ApiObject } from "../../../src/cli/kubernetes/api.ts";
 import { createCa, createCertificate } from "../../../src/cli/shared/certificates.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 
 const PATH = /^\/(?:api\/v1(?!.*statefulsets)|apis\/apps\/v1)\/namespaces\/storage\/(\w+)\/?(.*)$/;
 
-interface MockApi extends AsyncDisposable {
+export interface MockApi extends AsyncDisposable {
   readonly access: ApiAccess;
   /** By "RESOURCE/NAME". */
   readonly objects: Map<string, ApiObject>;
@@ -14,7 +14,7 @@ interface MockApi extends AsyncDisposable {
   deliver: (response: Response) => Response | Promise<Response>;
 }
 
-export async function mockApi(certifiedHost: string = "127.0.0.1"): Promise<MockApi> {
+export async function mockApi(certifiedHost: string = "127.0.0.1", host: string = "127.0.0.1"): Promise<MockApi> {
   const directory = await temporaryDirectory();
   const ca = await createCa();
   for (const [name, text] of Object.entries({ "ca.crt": ca.cert, token: "first", namespace: "storage" }))
@@ -38,13 +38,13 @@ export async function mockApi(certifiedHost: string = "127.0.0.1"): Promise<Mock
   }
 
   const server = Bun.serve({
-    hostname: "127.0.0.1",
+    hostname: host,
     port: 0,
     tls: await createCertificate(ca, { name: "api", hosts: [certifiedHost], days: 1 }),
     fetch: async (request): Promise<Response> => api.deliver(await answer(request)),
   });
   const api: MockApi = {
-    access: { host: "127.0.0.1", port: server.port ?? 0, directory: directory.path, timeoutMs: 60_000 },
+    access: { host, port: server.port ?? 0, directory: directory.path, timeoutMs: 60_000 },
     objects: new Map([["statefulsets/kv", { metadata: { name: "kv" }, spec: { replicas: 3 } }]]),
     token: "first",
     deliver: (response) => response,

@@ -16,18 +16,16 @@ const unavailable = (text: string): object => ({
 test("each read has the present size and order", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
-  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, order: "", upgradeCommand: "" });
+  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, order: "" });
   const annotations = {
     "raftkv/recover": "a:empty",
-    "raftkv/upgrade-command": "helm",
-    "raftkv/values-prefix": "kv.",
+    "raftkv/archive": "s3://b/p\n--s3-region=r",
   };
   api.objects.set("statefulsets/kv", { metadata: { name: "kv", annotations }, spec: { replicas: 0 } });
   expect(await platform.read()).toMatchObject({
     wantedSize: 0,
     order: "a:empty",
-    upgradeCommand: "helm",
-    valuesPrefix: "kv.",
+    archive: ["s3://b/p", "--s3-region=r"],
   });
   api.objects.clear();
   await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));

@@ -66,3 +66,17 @@ test("a member that waits with damaged files is not passed over as the survivor"
   expect(textOf(waiting)).toContain("beyond term 2, index 96 in the directory of server 0,");
   expect(textOf(all)).not.toContain("inspect");
 });
+
+test.each([
+  [{ reportedIndex: 21, reportAgeMs: 0 }, "reaches entry 21, so a restore keeps more"],
+  [{ reportedIndex: 21, reportAgeMs: 9000 }, "reaches entry 21 or further, so a restore keeps more"],
+  [{ reportedIndex: 20, reportAgeMs: 0 }, "reaches entry 20, but server 0 knows only the entries up to 18"],
+  [{ reportedIndex: 18, reportAgeMs: 0 }, "reaches entry 18, so a force keeps all"],
+  [{ reportedIndex: 18, reportAgeMs: 9000 }, "ends at an unknown entry"],
+  [{ reportAgeMs: 0 }, "ends at an unknown entry"],
+  [{}, "ends at an unknown entry"],
+])("beside a survivor, an archive with %j %s", (report, expected) => {
+  const archives = [{ name: "/a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "", ...report }];
+  const text = textOf(members({ ...FOLLOWER, lastLogIndex: 20, commitIndex: 18, archives }, null, null));
+  expect(text).toContain(`up to entry 20. The archive /a ${expected}`);
+});

@@ -3,7 +3,6 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { orderText, parseOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { snapshotIndexOf } from "../../../src/engine/storage/server-files.ts";
-import { howToOrder } from "../../../src/server/lifecycle/advice.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import { takeBackup } from "../../../src/sim/lifecycle/disasters.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
@@ -299,13 +298,3 @@ longTest.each(["log", "checkpoint"] as const)(
       expect(await clusterOf(it)).not.toBe(id);
     }),
 );
-
-test("the command for a subchart has the path of its values", () => {
-  const self = { name: "m0", address: "m0:2380", url: "http://m0:2380" };
-  const peers = { founders: async () => [self], at: () => null, ordinalOf: () => null };
-  const view = { wantedSize: 3, record: null, order: "", upgradeCommand: "helm", valuesPrefix: "kv." };
-  const autoJoin = { self, peers, platform: null, order: "" };
-  expect(howToOrder(autoJoin, view, { kind: "restore", clusterId: "a", term: null })).toBe(
-    'run "helm --set kv.replicaCount=3,kv.recover=a:restore"',
-  );
-});

@@ -22,6 +22,7 @@ import { retention, freeText, seconds } from "../../shared/values.ts";
 import { lastingConnection } from "./lasting-connection.ts";
 import { proveInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
+import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
 const NOT_ENCRYPTED =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
@@ -65,6 +66,7 @@ export const backupRunCommand = command({
     "backup run s3://backups/raftkv --address 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --tls client --archive-key backup.key",
   ],
   async run({ archive, "of-frontend": ofFrontend, ...values }) {
+    refuseCopiedPod();
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
     const { addresses, ...connection } = await lastingConnection(values);

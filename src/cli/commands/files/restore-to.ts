@@ -18,6 +18,7 @@ import { option, type ValuesOf } from "../../shared/command.ts";
 import { ALLOW_WEAK } from "../../shared/options.ts";
 import { UsageError, type Service } from "../../shared/result.ts";
 import { filePath, freeText, reachableAddresses } from "../../shared/values.ts";
+import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
 export const RESTORE_TO_OPTIONS = {
   to: option(
@@ -32,7 +33,7 @@ export const RESTORE_TO_OPTIONS = {
 
 type Values = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
 
-/** Throws UsageError. */
+/** Throws UsageError and RaftKvError. */
 export function restoreTo(source: string, values: Values): Service {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
@@ -42,6 +43,7 @@ export function restoreTo(source: string, values: Values): Service {
   if (tls === null) throw new UsageError("--to needs --tls, because only a member may send a backup");
   if (source === "-") throw new UsageError("--to may have to send the data again, so it cannot read stdin");
   restoredArchiveOf(source, values, "an archive");
+  refuseCopiedPod();
   configureLogging("info");
   const log = createLogger("restore");
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };

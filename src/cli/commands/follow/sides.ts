@@ -21,6 +21,7 @@ import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.t
 import { askPassword, currentPassword, passwordIn, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
+import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
 const STEP_BYTES = 512 * 1024;
 const ALLOWANCE = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
@@ -154,6 +155,7 @@ export async function followParts(
   values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowParts> {
+  refuseCopiedPod();
   const [source, standby] = [await sourceSide(values), await standbySide(values)];
   // /tmp is often in memory.
   const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");

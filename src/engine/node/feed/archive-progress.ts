@@ -39,6 +39,7 @@ export interface ArchiveStatus {
   readonly fault: string;
   readonly lostHistory?: string;
   readonly choice?: string;
+  readonly reportedIndex?: LogIndex;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
 }
@@ -96,6 +97,7 @@ export class ArchiveProgress {
       fault: report?.fault ?? "",
       ...(report?.choice !== undefined && { choice: report.choice }),
       ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
+      ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
       ...(report?.lostHistory &&
         !this.isExpected(ACCEPTED_LOSS + report.lostHistory) && { lostHistory: report.lostHistory }),
       ...(provenMs !== undefined && { proofAgeMs: ageOf(provenMs) }),

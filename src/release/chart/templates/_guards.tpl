@@ -42,6 +42,13 @@
 {{- end -}}
 {{- end }}
 
+{{/* An order from "kubectl annotate" stays until the value "recover" changes. Helm 4 would refuse to put the earlier one back. */}}
+{{- define "raftkv.order" -}}
+{{- $name := include "raftkv.name" . -}}
+{{- $notes := dig "metadata" "annotations" dict (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{ and (eq .Values.recover (get $notes "raftkv/recover-value")) (hasKey $notes "raftkv/recover") | ternary (get $notes "raftkv/recover") .Values.recover }}
+{{- end }}
+
 {{/* Returns JSON: "size" is the number of pods, and "last" is the last known one above 0. */}}
 {{- define "raftkv.sizes" -}}
 {{- $name := include "raftkv.name" . -}}
@@ -52,7 +59,7 @@
   {{- $live := int .spec.replicas -}}
   {{- $last = $live | default (get $notes "raftkv/last-size" | int) -}}
   {{- $cluster := dig "data" "clusterId" "" (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-cluster")) -}}
-  {{- $isNewOrder := and $cluster (eq $cluster (regexFind "^[^:@]*" $.Values.recover)) (ne $.Values.recover (get $notes "raftkv/recover")) -}}
+  {{- $isNewOrder := and $cluster (eq $cluster (regexFind "^[^:@]*" $.Values.recover)) (ne (include "raftkv.order" $) (get $notes "raftkv/recover")) -}}
   {{- $isSameCount := eq $size (get $notes "raftkv/replica-count" | default "3" | int) -}}
   {{- $hasCluster := or $.Values.fromManifests $cluster -}}
   {{- if $isNewOrder -}}

@@ -35,6 +35,12 @@ securityContext:
 - { name: ETCDCTL_KEY, value: /run/raftkv-tls/tls.key }
 {{- end }}
 
+{{/* These differ in a namespace that was restored under another name. Members and agents then refuse to start. */}}
+{{- define "raftkv.namespaceVariables" -}}
+- { name: RAFTKV_CHART_NAMESPACE, value: {{ quote .Release.Namespace }} }
+- { name: RAFTKV_POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+{{- end }}
+
 {{/* The mode 288 is 0440. */}}
 {{- define "raftkv.tlsVolume" -}}
 - name: tls

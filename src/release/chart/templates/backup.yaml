@@ -13,6 +13,21 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
+{{- /* What opens the archive in the agent's pod, one argument on each line. Members print it in their commands. */}}
+{{- define "raftkv.archiveArguments" -}}
+{{- if .Values.backup.enabled -}}
+{{ .Values.backup.archive | default "/var/lib/raftkv/archive" }}
+{{- if .Values.backup.keySecret }}
+--archive-key=/run/raftkv-key/archive.key
+{{- end }}
+{{- range .Values.backup.extraArgs }}
+{{- if hasPrefix "--s3-" . }}
+{{ . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* Further volumes can follow. */}}
 {{- define "raftkv.archivePod" -}}
 {{ include "raftkv.pod" . }}
@@ -55,6 +70,8 @@ volumes:
     - {{ quote . }}
     {{- end }}
     {{- end }}
+  env:
+    {{- include "raftkv.namespaceVariables" $root | nindent 4 }}
   {{- include "raftkv.archiveContainer" $root | nindent 2 }}
 {{- end }}
 
@@ -121,6 +138,7 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
+            {{- include "raftkv.namespaceVariables" . | nindent 12 }}
             {{- include "raftkv.commandVariables" (include "raftkv.agentAddresses" .) | nindent 12 }}
           {{- include "raftkv.archiveContainer" . | nindent 10 }}
             - { name: archive, mountPath: /var/lib/raftkv }

@@ -14,6 +14,8 @@
 
 {{- define "raftkv.followContainer" -}}
 {{ include "raftkv.container" . }}
+env:
+  {{- include "raftkv.namespaceVariables" . | nindent 2 }}
 resources: {{ toJson .Values.follow.resources }}
 volumeMounts:
   - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }

@@ -9,7 +9,12 @@ apiVersion: apps/v1
 kind: StatefulSet
 {{ include "raftkv.metadata" (list . $name) }}
   annotations:
-    raftkv/recover: {{ quote .Values.recover }}
+    {{- if .Values.recover }}
+    raftkv/recover: {{ include "raftkv.order" . | quote }}
+    raftkv/recover-value: {{ quote .Values.recover }}
+    {{- end }}
+    raftkv/archive: {{ include "raftkv.archiveArguments" . | quote }}
+    {{- /* Only members of release 0.5 read these two. */}}
     raftkv/upgrade-command: {{ include "raftkv.upgradeCommand" . | quote }}
     raftkv/values-prefix: {{ include "raftkv.valuesPrefix" . | quote }}
     raftkv/replica-count: {{ quote .Values.replicaCount }}
@@ -104,6 +109,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- include "raftkv.namespaceVariables" . | nindent 12 }}
             {{- /* localhost works without DNS, but a given certificate may lack that name. */}}
             {{- $ownHost := empty .Values.tls.existingSecret | ternary "localhost" (print "$(POD_NAME)." $domain) }}
             {{- include "raftkv.commandVariables" (print $ownHost ":2380") | nindent 12 }}

@@ -203,7 +203,7 @@ type Reported = Pick<
   ServerStatus,
   "id" | "clusterId" | "role" | "term" | "lastLogIndex" | "abstains" | "configurationIndex"
 > &
-  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> & {
+  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> & Pick<Holder, "commitIndex" | "archives"> & {
     readonly members: Configuration;
   };
 
@@ -220,6 +220,8 @@ export function holderOf(status: Reported): Holder {
     configurationIndex,
     unstarted: unstarted.map((member) => member.id),
     refusedOrder: status.vitals?.refusedOrder ?? "",
+    commitIndex: status.commitIndex,
+    archives: status.archives,
     isBlank: abstains && (status.lastLogIndex === 0 || memberOf(members, id) === null),
   };
 }

@@ -1,5 +1,6 @@
 /** Everything from which `decide` chooses a step. facts/ gathers it. */
 import { assert } from "../../../base/assert.ts";
+import type { ArchiveReach } from "../../../client/health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, RankedFiles } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -136,6 +137,9 @@ export interface Holder extends RankedFiles {
   readonly needsForce: boolean;
   /** Set while it is being forced (B10). */
   readonly forceState: "asking" | "decided" | "refused" | null;
+  /** Only the advice uses these two. Absent: the member does not serve, so they are unknown. */
+  readonly commitIndex?: number | undefined;
+  readonly archives?: readonly ArchiveReach[] | undefined;
 }
 
 /** What a process has learned earlier. A restart forgets it. */

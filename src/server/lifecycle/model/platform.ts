@@ -43,10 +43,8 @@ export interface PlatformView {
   readonly record: ClusterRecord | null;
   /** The operator's order to recover; "": none. */
   readonly order: string;
-  /** The start of the command that changes the size or gives an order; "": unknown. */
-  readonly upgradeCommand: string;
-  /** Precedes the name of each value in that command, as "store." does for a subchart. */
-  readonly valuesPrefix?: string;
+  /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
+  readonly archive?: readonly string[];
 }
 
 /** Both calls end within a few seconds, and reject with RaftKvError "unavailable". A swap that rejects may have taken effect. */

@@ -1,0 +1,16 @@
+import { RaftKvError } from "../../base/errors.ts";
+
+/**
+ * Throws RaftKvError in a pod of the chart that was restored into another namespace. Its arguments and certificates are still those of the
+ * original, so it would take the place of a member there, or write to the original's archive.
+ */
+export function refuseCopiedPod(): void {
+  const { RAFTKV_CHART_NAMESPACE: original, RAFTKV_POD_NAMESPACE: own } = process.env;
+  if (!original || !own || original === own) return;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `this pod is a copy from the namespace ${original}, whose cluster and archive it leaves alone. To make the copies a cluster of their own, ` +
+      `delete the copied StatefulSets, Jobs, certificates and Helm release Secrets with kubectl, keep the volumes, and install the chart in ${own} ` +
+      'with an archive of its own. Do not upgrade or uninstall the copied release, which names the objects of the original. "A restored namespace" in the manual has the commands',
+  );
+}
