@@ -101,12 +101,15 @@ longTest.each([
   ["", "", undefined],
   ["recover=old:empty", "recover=old:empty", "a:restore"],
   ["recover=old:empty", "recover=a:empty", "a:empty"],
-])("installed with %p and annotated with an order, an upgrade with %p sets the order %p", async (before, values, order) => {
-  const set = find(await render(before));
-  const annotations = { ...set.metadata.annotations, "raftkv/recover": "a:restore" };
-  const upgraded = await renderUpgrade([{ ...set, metadata: { ...set.metadata, annotations } }], 3, values);
-  expect<unknown>(find(upgraded).metadata.annotations?.["raftkv/recover"]).toBe(order);
-});
+])(
+  "installed with %p and annotated with an order, an upgrade with %p sets the order %p",
+  async (before, values, order) => {
+    const set = find(await render(before));
+    const annotations = { ...set.metadata.annotations, "raftkv/recover": "a:restore" };
+    const upgraded = await renderUpgrade([{ ...set, metadata: { ...set.metadata, annotations } }], 3, values);
+    expect<unknown>(find(upgraded).metadata.annotations?.["raftkv/recover"]).toBe(order);
+  },
+);
 
 longTest.each([
   ["", "/var/lib/raftkv/archive"],
@@ -123,7 +126,9 @@ longTest("each container that calls the members can tell that it is a copy", asy
   const all = await render(`${FOLLOW},recover=a:restore`);
   const pods = [find(all), find(all, "StatefulSet", "raftkv-backup"), find(all, "Job", "raftkv-follow")];
   for (const container of pods.flatMap(({ spec }) => spec.template.spec.containers))
-    expect(JSON.stringify(container)).toMatch(/RAFTKV_CHART_NAMESPACE","value":"storage".*RAFTKV_POD_NAMESPACE/);
+    expect(JSON.stringify(container)).toMatch(
+      /RAFTKV_CHART_NAMESPACE","value":"storage".*RAFTKV_POD_NAMESPACE/,
+    );
 });
 
 longTest("a restore accepts weak certificates if the backup agent does", async () => {

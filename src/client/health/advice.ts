@@ -112,7 +112,11 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
   const choice =
     survivor &&
     choiceText(
-      { name: naming.target(survivor.id), lastIndex: survivor.lastLogIndex, commitIndex: survivor.commitIndex },
+      {
+        name: naming.target(survivor.id),
+        lastIndex: survivor.lastLogIndex,
+        commitIndex: survivor.commitIndex,
+      },
       members.flatMap(({ server }) => server?.archives ?? []),
       (location) => manualArchiveSteps(location, isSupervised ? members.length : null),
     );

@@ -37,15 +37,24 @@ export function choiceText(
   stepsFor: (location: string) => ArchiveSteps,
 ): string {
   const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
-  const texts = Array.from(Map.groupBy(real, ({ name }) => name), ([name, all]) => {
-    const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
-    return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocation(name)))}`;
-  });
+  const texts = Array.from(
+    Map.groupBy(real, ({ name }) => name),
+    ([name, all]) => {
+      const latest = all.reduce((a, b) =>
+        (b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a,
+      );
+      return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocation(name)))}`;
+    },
+  );
   const archives = texts.join(" ") || "No archive is known that could have more.";
   return `A force keeps the log of ${survivor.name} up to entry ${survivor.lastIndex}. ${archives}`;
 }
 
-function comparison({ name, lastIndex, commitIndex }: SurvivingLog, archive: ArchiveReach, steps: ArchiveSteps): string {
+function comparison(
+  { name, lastIndex, commitIndex }: SurvivingLog,
+  archive: ArchiveReach,
+  steps: ArchiveSteps,
+): string {
   const { reportedIndex: index = 0 } = archive;
   const restore = `To restore it instead, ${steps.restore}.`;
   if (index > lastIndex)

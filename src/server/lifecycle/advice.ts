@@ -7,7 +7,14 @@ import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { clustersAmong } from "./model/clusters.ts";
 import { type Facts, type Holder, NOBODY_ASKED, holdersAmong, ownLog } from "./model/facts.ts";
 import { type AutomaticIntent, automaticOf } from "./model/intent.ts";
-import { NO_CLUSTER, type ForceOrder, type Order, type Target, orderText, parseOrder } from "./model/order.ts";
+import {
+  NO_CLUSTER,
+  type ForceOrder,
+  type Order,
+  type Target,
+  orderText,
+  parseOrder,
+} from "./model/order.ts";
 import { isFromElsewhere } from "./model/own-presence.ts";
 import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
@@ -178,14 +185,27 @@ function survivingLog(name: string, { last, commitIndex = 0 }: Holder): Survivin
   return { name, lastIndex: last.index, commitIndex };
 }
 
-function forceChoiceText(intent: AutomaticIntent, view: PlatformView | null, { members }: Advice, order: ForceOrder): string {
+function forceChoiceText(
+  intent: AutomaticIntent,
+  view: PlatformView | null,
+  { members }: Advice,
+  order: ForceOrder,
+): string {
   const holders = holdersAmong(members);
-  const survivor = defined(holders.find(({ name }) => name === order.survivor), "the survivor has files");
+  const survivor = defined(
+    holders.find(({ name }) => name === order.survivor),
+    "the survivor has files",
+  );
   const reports = holders.flatMap(({ archives = [] }) => archives);
   const unreported = view?.archive?.slice(0, 1).map((name) => ({ name })) ?? [];
   const stepsFor = (location: string): ArchiveSteps => {
     if (view === null) {
-      const flags = quotedCommand("--replace-cluster", orderText({ ...order, kind: "restore" }), "--restore", location);
+      const flags = quotedCommand(
+        "--replace-cluster",
+        orderText({ ...order, kind: "restore" }),
+        "--restore",
+        location,
+      );
       const restore = `start all members with ${flags} (add the agent's options for keys and S3)`;
       return { ...manualArchiveSteps(location, null), restore };
     }
@@ -199,7 +219,11 @@ function forceChoiceText(intent: AutomaticIntent, view: PlatformView | null, { m
         `and run ${kubectl(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
-  return choiceText(survivingLog(survivor.name, survivor), reports.length > 0 ? reports : unreported, stepsFor);
+  return choiceText(
+    survivingLog(survivor.name, survivor),
+    reports.length > 0 ? reports : unreported,
+    stepsFor,
+  );
 }
 
 function allLostText(intent: AutomaticIntent, view: PlatformView | null, target: Target): string {

@@ -11,7 +11,14 @@ import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { Resizer } from "../membership/resizer.ts";
 import type { ServerProcess } from "../options.ts";
 import type { MemberSupervision, ServingParts } from "../server.ts";
-import { adviceText, givenUpText, leaderlessText, manualChoiceText, noEffectText, waitingText } from "./advice.ts";
+import {
+  adviceText,
+  givenUpText,
+  leaderlessText,
+  manualChoiceText,
+  noEffectText,
+  waitingText,
+} from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
 import type { Place } from "./facts/own-files.ts";
 import { type SurveyAnswer, holderOf } from "./facts/survey.ts";

@@ -14,7 +14,10 @@ export interface MockApi extends AsyncDisposable {
   deliver: (response: Response) => Response | Promise<Response>;
 }
 
-export async function mockApi(certifiedHost: string = "127.0.0.1", host: string = "127.0.0.1"): Promise<MockApi> {
+export async function mockApi(
+  certifiedHost: string = "127.0.0.1",
+  host: string = "127.0.0.1",
+): Promise<MockApi> {
   const directory = await temporaryDirectory();
   const ca = await createCa();
   for (const [name, text] of Object.entries({ "ca.crt": ca.cert, token: "first", namespace: "storage" }))

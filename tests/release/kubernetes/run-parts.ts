@@ -6,6 +6,7 @@ import { Installation } from "./installation.ts";
 import { Namespace } from "./namespace.ts";
 import { buildImage, ROOT, run } from "./node.ts";
 import { tryAdoption, tryManifests, tryNewManifests, tryTemplate } from "./parts/manifests.ts";
+import { tryCopying } from "./parts/copying.ts";
 import { tryFollowing } from "./parts/following.ts";
 import { tryOutages } from "./parts/outages.ts";
 import { tryRecovery } from "./parts/recovery.ts";
@@ -25,6 +26,7 @@ interface Part {
 const PARTS: readonly Part[] = [
   { name: "resizing", test: tryResizing },
   { name: "recovery", test: tryRecovery },
+  { name: "copying", test: tryCopying },
   { name: "reinstall", test: tryReinstalling },
   { name: "adoption", test: tryAdoption },
   { name: "template", test: tryTemplate },
@@ -44,7 +46,7 @@ if (chosen.length < names.length)
   throw new Error(`the parts are ${PARTS.map(({ name }) => name).join(", ")}`);
 if (!(Number(flags.parallel) >= 1)) throw new Error("--parallel needs a number from 1 on");
 
-// As in an unpacked release, the chart is ./chart. The commands in the pods' logs rely on that.
+// As in an unpacked release, the chart is ./chart.
 process.chdir(`${ROOT}/src/release`);
 const version = await run(`${ROOT}/dist/raftkv`, "version");
 const image = await buildImage("raftkv");

@@ -203,7 +203,8 @@ type Reported = Pick<
   ServerStatus,
   "id" | "clusterId" | "role" | "term" | "lastLogIndex" | "abstains" | "configurationIndex"
 > &
-  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> & Pick<Holder, "commitIndex" | "archives"> & {
+  Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> &
+  Pick<Holder, "commitIndex" | "archives"> & {
     readonly members: Configuration;
   };
 

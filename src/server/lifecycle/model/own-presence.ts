@@ -25,13 +25,13 @@ export function needsOperator({ condition }: OwnFiles): boolean {
 
 /**
  * Returns whether the files were copied from another installation on the platform, as when a namespace is restored under another name.
- * They list the members of the original, in which this process would take a member's place. A cluster of one calls no other member.
+ * They list the members of the original, in which this process would take a member's place. The copy of a single member would send
+ * new members there. But a single member that has no pod's address, such as a converted etcd at localhost, is no copy.
  */
 export function isFromElsewhere({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
   const listed = ownLog(local)?.members.map(({ address }) => address) ?? local.listed;
-  return (
-    platform !== null && listed.length > 1 && !listed.some((address) => isOfInstallation(peers, address))
-  );
+  const mayBeCopy = listed.length > 1 || listed.some((address) => /^([^.]+\.){3}svc[.:]/.test(address));
+  return platform !== null && mayBeCopy && !listed.some((address) => isOfInstallation(peers, address));
 }
 
 /** A pod has the host name POD.SERVICE.NAMESPACE.svc.DOMAIN. Only the pod and the namespace tell installations apart. */

@@ -5,7 +5,8 @@ import { isReady } from "../namespace.ts";
 import { run, slowly } from "../node.ts";
 import type { Steps } from "../steps.ts";
 
-const COMMAND = /helm upgrade [^"\\\n]+/g;
+const ORDER = /kubectl annotate [^"\\\n]+/g;
+const SEND = /kubectl exec -it [^"\\\n]+/g;
 /** How long the pods must keep waiting after they have logged the command. */
 const WAIT_MS = 10_000;
 
@@ -18,6 +19,7 @@ export async function tryRecovery(cluster: Installation, steps: Steps): Promise<
   });
   await loseAndRecover(cluster, steps, ["raftkv-0", "raftkv-1"], "force");
   await loseAndRecover(cluster, steps, podNames(3), "restore");
+  await steps.run("helm upgrade after the orders", () => cluster.helm("upgrade", "--wait", "--timeout=3m"));
   await steps.run("delete a volume, with the order left in", async () => {
     await cluster.deleteVolumes("raftkv-0");
     await cluster.settled(3);
@@ -51,6 +53,9 @@ async function loseAndRecover(
     ok(command !== undefined);
     process.stdout.write(`$ ${command}\n`);
     await run("sh", "-c", command);
+    const send = await loggedCommand(cluster, way, SEND);
+    // It runs until the namespace is deleted.
+    if (send !== undefined) run("sh", "-c", `${send} </dev/null`).catch(() => {});
     await cluster.replaced(3);
     await writer.changeCluster();
   };
@@ -58,9 +63,13 @@ async function loseAndRecover(
   await steps.run(`${way} with the logged command`, recover, { outage: "atFirst" });
 }
 
-export async function loggedCommand({ namespace }: Installation, way: string): Promise<string | undefined> {
+export async function loggedCommand(
+  { namespace }: Installation,
+  way: string,
+  pattern: RegExp = ORDER,
+): Promise<string | undefined> {
   const log = await namespace.kubectl("logs", "--selector=app.kubernetes.io/name=raftkv", "--tail=-1");
-  return log.match(COMMAND)?.findLast((command) => command.includes(`:${way}`));
+  return log.match(pattern)?.findLast((command) => command.includes(`:${way}`));
 }
 
 export async function allWait(cluster: Installation): Promise<boolean> {

@@ -69,8 +69,8 @@ export async function tryReinstalling(cluster: Installation, steps: Steps): Prom
   });
   await steps.run("lose all volumes, and begin empty", async () => {
     await cluster.deleteVolumes(...podNames(3));
-    const command = await slowly("a log has the command", () => loggedCommand(cluster, "restore"));
-    await run("sh", "-c", command.replace(":restore", ":empty"));
+    const command = await slowly("a log has the command", () => loggedCommand(cluster, "empty"));
+    await run("sh", "-c", command);
     await cluster.replaced(3);
     equal(await valueIn(cluster), undefined);
     await steps.startWriting();

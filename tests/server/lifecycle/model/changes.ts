@@ -21,7 +21,7 @@ import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerNam
 
 export type Change = (facts: Facts) => Partial<Facts>;
 
-export const VIEW: PlatformView = { wantedSize: 3, record: null, order: "", upgradeCommand: "" };
+export const VIEW: PlatformView = { wantedSize: 3, record: null, order: "" };
 export const MANUAL = firstStart({ ...RESUME_ONLY, addresses: [addressOf(0)] }, null);
 export const AUTOMATIC = firstStart(automatic(0, null, ""), null);
 export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
