@@ -533,6 +533,10 @@ export interface Vitals {
   readonly recoveryAdvice?: string;
   readonly refusedOrder?: string;
   readonly forceMark?: string;
+  readonly setAsideWrites?: string;
+  readonly lostEnds?: string;
+  readonly lossyStart?: string;
+  readonly hasRival?: boolean;
 }
 
 export interface LongIds {

@@ -42,6 +42,8 @@ const KINDS = {
   standbyUnproven: { severity: "warning", title: "Standby unproven" },
   standbyUsers: { severity: "warning", title: "Standby lacks users" },
   clusterEmptied: { severity: "warning", title: "Data missing" },
+  writesLost: { severity: "warning", title: "Data missing" },
+  writesSetAside: { severity: "warning", title: "Writes set aside" },
   otherCluster: { severity: "warning", title: "Two clusters" },
   restoreUndone: { severity: "warning", title: "Not restored" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },

@@ -11,7 +11,7 @@ import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
-import { isDamage, isDiskFull, RaftKvError } from "../base/errors.ts";
+import { isDamage, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
 import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -128,8 +128,10 @@ export async function startServer(
   const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
   server.gate.holdUntil(usersWatch.asked);
   const supervision = supervise({ files, node, members: services.members });
+  const keeper = new SetAsideKeeper(server, files, engine);
   try {
     await supervision.prepare();
+    await keeper.list().catch(nullIfExpected);
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
@@ -205,7 +207,7 @@ export async function startServer(
   const askForUsers = (): void => usersWatch.mayBeBehind(stopping.signal);
   askForUsers();
   new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
-  new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
+  keeper.run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null) await addRoot(server, engine, services.checkPeers, stopping.signal);
     await publish(membership, stopping.signal, () => ports.logAddresses(log));

@@ -2,19 +2,33 @@
  * Deletes the files that a member has set aside, when it has read every value of their replacement (P15). They stay for a day, so that an
  * operator can take a repair back, unless their space is needed. The only voter deletes only collected segments: no majority vouches that it
  * has every write.
+ *
+ * Files that may have writes which the cluster lacks are never deleted. `raftkv check` reports them until an operator does that.
  */
 import { remoteSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-proof.ts";
 import { localSource } from "../engine/storage/rebuild/file-source.ts";
-import { discardSetAside, listSetAside, hasOnlyCollected } from "../engine/storage/rebuild/set-aside.ts";
-import { serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
+import {
+  discardSetAside,
+  listSetAside,
+  hasOnlyCollected,
+  showsLostEnd,
+} from "../engine/storage/rebuild/set-aside.ts";
+import {
+  type FormerHistory,
+  mayHaveOtherWrites,
+  readFormerHistory,
+} from "../engine/storage/recovery/former-history.ts";
+import { listServers, serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { discardRemoved, listRemoved } from "./lifecycle/facts/own-files.ts";
 import type { ServerProcess } from "./options.ts";
+import type { KeptDirectory } from "./recording/incidents.ts";
 import { copyOf } from "../engine/kv/store/value-copy.ts";
 
 const POLL_MS = 1000;
@@ -22,6 +36,15 @@ const POLL_MS = 1000;
 const RETRY_MS = 10_000;
 const KEPT_MS = 24 * 60 * 60 * 1000;
 const KEPT_DIRECTORIES = 2;
+/** Whole data directories: see own-files.ts, etcd-files/member-directory.ts and frontend/supervisor/stopped-servers.ts. */
+const FORMER_DIRECTORY = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
+
+interface FormerFiles extends KeptDirectory {
+  /** Reads the histories of all members in the directory, and of the files that those have set aside. */
+  readonly read: () => Promise<readonly FormerHistory[]>;
+  /** null: they are not read yet. */
+  histories: readonly FormerHistory[] | null;
+}
 
 export class SetAsideKeeper {
   readonly #process: ServerProcess;
@@ -34,12 +57,45 @@ export class SetAsideKeeper {
   readonly #proven = new Set<string>();
   /** Whether the member has taken from the files all values that it lacks. */
   #isComplete = false;
+  /** By path. */
+  #former = new Map<string, FormerFiles>();
 
   constructor(process: ServerProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
     this.#process = process;
     this.#member = member;
     this.#engine = engine;
     this.#files = serverFiles(process.options.stateDirectory, process.options.id);
+    process.incidents.keptDirectories = () => [...this.#former.values()].filter((each) => this.#isKept(each));
+  }
+
+  /** Finds the directories, and reads no file. Called before the member serves, so that no check passes by coming early. */
+  async list(): Promise<void> {
+    const { fs, identity } = this.#member;
+    const { stateDir, serverId } = this.#files;
+    const { configuration } = this.#engine.node.status();
+    const found = new Map<string, FormerFiles>();
+    const add = (path: string, kind: KeptDirectory["kind"], clusterId: string | null): void => {
+      const read = (): Promise<readonly FormerHistory[]> => historiesIn(fs, path, clusterId);
+      found.set(path, this.#former.get(path) ?? { path, kind, read, histories: null });
+    };
+    for (const name of (await fs.listDirectory(stateDir)) ?? []) {
+      const match = FORMER_DIRECTORY.exec(name);
+      // The members of a frontend share the directory.
+      const owner = Number(match?.[1] ?? serverId);
+      if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
+      add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
+    }
+    for (const aside of await listSetAside(fs, this.#files)) {
+      if (showsLostEnd(fs, aside)) add(aside.stateDir, "lostEnd", null);
+      else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
+    }
+    this.#former = found;
+  }
+
+  #isKept({ path, kind, histories }: FormerFiles): boolean {
+    if (!this.#member.fs.exists(path)) return false;
+    if (kind === "lostEnd" || histories === null) return true;
+    return histories.some((history) => mayHaveOtherWrites(history, this.#engine.machine));
   }
 
   /** Resolves when `stop` is aborted. */
@@ -51,8 +107,10 @@ export class SetAsideKeeper {
   /** Resolves to the time until the next step. */
   async #step(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
-    const { log, system } = this.#process;
+    const { log, system, incidents } = this.#process;
     const { intent, stateDirectory } = this.#process.options;
+    await this.list();
+    for (const each of this.#former.values()) each.histories ??= await each.read().catch(nullIfExpected);
     const removed =
       intent.kind === "automatic"
         ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
@@ -69,9 +127,12 @@ export class SetAsideKeeper {
     const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
       nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= KEPT_MS;
+    const mayGo = ({ stateDir }: ServerFiles): boolean =>
+      !incidents.keptDirectories().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - KEPT_DIRECTORIES || isOld(each))
-      .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each));
+      .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each))
+      .filter(mayGo);
     if (leaderId === null || (abstains && !needsSpace) || (unwanted.length === 0 && this.#isComplete))
       return POLL_MS;
     const isProven = await (abstains
@@ -80,7 +141,8 @@ export class SetAsideKeeper {
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#isComplete = !abstains;
     this.#proven.clear();
-    for (const aside of unwanted) {
+    // The member has caught up meanwhile, which may show that the histories part.
+    for (const aside of unwanted.filter(mayGo)) {
       if (removed.includes(aside)) await discardRemoved(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");
       this.#seenMs.delete(aside.stateDir);
@@ -98,6 +160,20 @@ export class SetAsideKeeper {
     for (const name of damaged) copyOf(machine.store, name);
     return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
   }
+}
+
+async function historiesIn(
+  fs: FileSystem,
+  path: string,
+  clusterId: string | null,
+): Promise<readonly FormerHistory[]> {
+  const histories: FormerHistory[] = [];
+  for (const id of await listServers(fs, path)) {
+    const files = serverFiles(path, id);
+    const nested = (await listSetAside(fs, files)).filter(({ stateFile }) => fs.exists(stateFile));
+    for (const each of [files, ...nested]) histories.push(await readFormerHistory(fs, each, clusterId));
+  }
+  return histories;
 }
 
 /** Resolves to whether the leader's checkpoint has every value, for a member that has no space to receive it first. Rejects with RaftKvError. */

@@ -25,6 +25,7 @@ export const EVENT_KINDS = {
   moved: { level: "info", redacted: "got another address" },
   rejoined: { level: "warn", redacted: null },
   restored: { level: "warn", redacted: null },
+  replacedCluster: { level: "warn", redacted: null },
   converted: { level: "info", redacted: null },
   restoreUndone: { level: "warn", redacted: null },
   removed: { level: "info", redacted: null },

@@ -202,8 +202,7 @@ export class ServingLoop implements MemberSupervision {
 
   #report({ advice, rival }: ServeStep, facts: Facts): void {
     const { incidents, options } = this.#server;
-    if (rival !== null)
-      incidents.claimed({ clusterId: rival.clusterId, id: -1, members: [...rival.members] });
+    if (rival !== null) incidents.foundRival(rival.clusterId, rival.members);
     if (options.intent.kind === "manual") return this.#log.warn(manualChoiceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);

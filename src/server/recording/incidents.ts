@@ -1,8 +1,9 @@
 /** What `raftkv check` must know of a member's recent past, although the member works now (client/health/incidents.ts). */
+import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { System } from "../system.ts";
-import type { ClaimArgs, Vitals } from "../../../proto/raft.ts";
+import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 const DAY_MS = 86_400_000;
 /** A running cluster repeats its claim every five seconds. */
@@ -15,7 +16,17 @@ const UNDONE_TEXTS = {
 
 type UndoneCause = keyof typeof UNDONE_TEXTS;
 
+const LOSSY_STARTS: ReadonlySet<string> = new Set(["replacedCluster", "restored", "startedFromCopy"]);
+
+/** See `setAsideWrites` and `lostEnds` in Vitals. */
+export interface KeptDirectory {
+  readonly path: string;
+  readonly kind: "writes" | "lostEnd";
+}
+
 export class Incidents {
+  /** Set by set-aside-keeper.ts. */
+  keptDirectories: () => readonly KeptDirectory[] = () => [];
   /** See Vitals. null: the member has no --auto-join. */
   recoveryAdvice: string | null = null;
   /** See Vitals. "": there is none. */
@@ -26,7 +37,8 @@ export class Incidents {
   /** Times of day, since the last clean stop. */
   #crashesMs: readonly number[] = [];
   #undone: { readonly cause: UndoneCause; readonly atMs: number } | null = null;
-  #claim: { readonly claimedBy: string; readonly claimedAt: string; readonly atMs: number } | null = null;
+  #claim: (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
+  #lossyStart: JournalEvent | undefined;
 
   constructor(journal: Journal, system: Pick<System, "clock" | "timeOfDay">) {
     this.#journal = journal;
@@ -34,8 +46,9 @@ export class Incidents {
   }
 
   /** Call it when the journal has the earlier runs. */
-  countCrashes(id: MemberId): void {
+  recall(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
+    this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));
     this.#crashesMs = own
       .slice(own.findLastIndex(({ kind }) => kind === "stopped") + 1)
       .filter(({ kind }) => kind === "crashed" || kind === "failed")
@@ -55,19 +68,34 @@ export class Incidents {
     this.#claim = { claimedBy: clusterId, claimedAt, atMs: this.#system.clock.nowMs() };
   }
 
+  /** Records that another running cluster has replaced the same cluster as this one. */
+  foundRival(clusterId: string, members: readonly { readonly address: string }[]): void {
+    const claimedAt = members.map(({ address }) => address).join();
+    this.#claim = { claimedBy: clusterId, claimedAt, hasRival: true, atMs: this.#system.clock.nowMs() };
+  }
+
   get vitals(): Partial<Vitals> {
     const { clock, timeOfDay } = this.#system;
-    const crashes = this.#crashesMs.filter((timeMs) => Math.abs(timeOfDay() - timeMs) < DAY_MS).length;
+    const isRecent = (timeMs: number): boolean => Math.abs(timeOfDay() - timeMs) < DAY_MS;
+    const crashes = this.#crashesMs.filter(isRecent).length;
+    const { writes, lostEnd } = Object.groupBy(this.keptDirectories(), ({ kind }) => kind);
     const { cause, atMs: undoneMs = 0 } = this.#undone ?? {};
     const { atMs: claimedMs, ...claim } = this.#claim ?? { atMs: -Infinity };
     return {
       ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(this.refusedOrder !== "" && { refusedOrder: this.refusedOrder }),
       ...(this.forceMark !== "" && { forceMark: this.forceMark }),
+      ...(writes && { setAsideWrites: pathLines(writes) }),
+      ...(lostEnd && { lostEnds: pathLines(lostEnd) }),
+      ...(this.#lossyStart && isRecent(this.#lossyStart.timeMs) && { lossyStart: this.#lossyStart.kind }),
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),
       ...(clock.nowMs() - claimedMs < CLAIM_LASTS_MS && claim),
     };
   }
+}
+
+function pathLines(directories: readonly KeptDirectory[]): string {
+  return directories.map(({ path }) => resolve(path)).join("\n");
 }

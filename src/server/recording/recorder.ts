@@ -6,6 +6,7 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
+import type { Recovered } from "../../engine/storage/storage.ts";
 import { callOnce, probeAll } from "../../net/probe.ts";
 import { changeEvent, memberChange } from "./changes.ts";
 import { ConditionRecorder, LOOK_MS } from "./conditions.ts";
@@ -56,6 +57,12 @@ export class Recorder {
     const { unmeteredFs, recovered } = this.#files;
     const atMs = clock.nowMs() - 2;
     const isFirst = recovered.hardState.currentTerm === 0;
+    const beginning = beginningOf(recovered);
+    if (
+      beginning !== null &&
+      !journal.events.some(({ kind, member }) => kind === "restored" && member === options.id)
+    )
+      journal.keep(beginning);
     journal.record({
       kind: "started",
       cause: isFirst ? "first" : "",
@@ -68,7 +75,7 @@ export class Recorder {
         const last = earlier.findLast(({ member, kind }) => member === options.id && RUN_KINDS.has(kind));
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
-        this.#server.incidents.countCrashes(options.id);
+        this.#server.incidents.recall(options.id);
       },
     );
     const patienceMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + LOOK_MS);
@@ -173,4 +180,17 @@ export class Recorder {
     ).then(() => this.#shares.delete(share));
     this.#shares.add(share);
   }
+}
+
+/** Returns the event for unused files that a force, an order or a restore has made. Another process may have done that. */
+function beginningOf({ identity, hardState, snapshot, log, committed }: Recovered): NewEvent | null {
+  const hasVoted = hardState.votedFor !== null || hardState.currentTerm > (snapshot?.info.position.term ?? 0);
+  const hasJoined = identity.members.length === 0 || identity.incarnation !== undefined;
+  if (hasVoted || hasJoined || log.entries.length > 0 || committed !== undefined) return null;
+  const former = identity.formerClusters?.at(-1);
+  if (former !== undefined)
+    return { kind: "replacedCluster", text: `began a new cluster in place of cluster ${former}` };
+  // A conversion keeps the attributes of the members, and a restore drops them.
+  const isRestored = snapshot !== null && snapshot.state.clusterInfo.members.size === 0;
+  return isRestored ? { kind: "restored", text: "began with a restored backup" } : null;
 }

@@ -12,6 +12,7 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
+import { isWrittenSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
 import { END } from "../log/log-record.ts";
 import { raisedAtAfter, raisedTo } from "../raised-format.ts";
@@ -42,6 +43,8 @@ export interface Assembly {
   readonly end: number;
   /** Whether a part of a record follows. */
   readonly isTorn: boolean;
+  /** Whether the last log file ends inside a record, at a size that no tool can have seen. */
+  readonly isTruncated: boolean;
   /** Whether the last log file has entries after a run of NULs: a tool has read the padding, and then what was appended meanwhile. */
   readonly hasHole: boolean;
   /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
@@ -57,7 +60,7 @@ interface Directory {
   readonly stopsAtDamage: boolean;
 }
 
-interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "hasHole"> {
+interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "isTruncated" | "hasHole"> {
   readonly names: readonly string[];
 }
 
@@ -137,7 +140,15 @@ function provenIndexOf(name: string): LogIndex {
 /** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
 async function logAfter(directory: Directory, base: SnapshotPosition): Promise<Chain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
-  let chain: Chain = { names: [], entries: [], last: base, end: 0, isTorn: false, hasHole: false };
+  let chain: Chain = {
+    names: [],
+    entries: [],
+    last: base,
+    end: 0,
+    isTorn: false,
+    isTruncated: false,
+    hasHole: false,
+  };
   let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
     const bytes = await readNamed(fs, `${path}/${name}`);
@@ -150,7 +161,7 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
       if (stopsAtDamage && isDamage(error)) return { ...chain, names: [...chain.names, name] };
       throw error;
     }
-    const { header, entries, end, damage, tornBytes } = part;
+    const { header, entries, offsets, end, damage, tornBytes } = part;
     if (damage !== null && !stopsAtDamage && !isUnfinished(bytes, end)) throw damage;
     const known = chain.last.index - provenIndexOf(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
@@ -162,6 +173,7 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
       last: { index, term },
       end,
       isTorn: (bytes[end] ?? 0) !== 0,
+      isTruncated: !bytes.includes(0, end) && !isWrittenSize(bytes.length, [...offsets, end]),
       hasHole: damage !== null,
     };
     if (tornBytes > 0) break;

@@ -33,6 +33,8 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this: a commit waits for it. It pays only if it lasts for several appends. */
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
+/** Divides the size of a block, and that of a full log file, which is a 64th of a small disk (`logFileBytes`). */
+const SIZE_UNIT_BYTES = 16;
 /** A write ends with the record that reaches this size, so that one buffer serves all writes. */
 const WRITE_BYTES = 1024 * 1024;
 
@@ -354,6 +356,12 @@ export class DiskLog {
     if (takeOver !== undefined) return takeOver(dropped);
     for (const logFile of dropped) await removeFile(this.#parts.fs, pathOf(this.#parts, logFile), "covered");
   }
+}
+
+/** Returns whether a log file can ever have had this size: it grows by blocks, up to the end of a record or of the padding after one. */
+export function isWrittenSize(size: number, recordEnds: readonly number[]): boolean {
+  if (size % SIZE_UNIT_BYTES === 0) return true;
+  return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));
 }
 
 /** Returns the index before its first entry if it has none. */

@@ -10,10 +10,18 @@
  * A start that finds its own state file as `next-state` repeats step 3.
  */
 import { basename } from "node:path";
-import { makeDirectoryDurably } from "../fs/durable-files.ts";
+import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { moveFile, removeFile, type Evidence } from "../fs/removal.ts";
-import { serverFiles, setAsideName, setAsideNumber, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { COMMIT_HINT } from "../log/commit-files.ts";
+import {
+  END_MARK,
+  serverFiles,
+  setAsideName,
+  setAsideNumber,
+  STATE_COPY,
+  type ServerFiles,
+} from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 
 const NEXT_STATE = "next-state";
@@ -34,6 +42,7 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
     [nextStatePath(aside), encodeStateFile(next)],
     [aside.stateFile, await fs.readFile(files.stateFile)],
     [`${aside.directory}/${STATE_COPY}`, await fs.readFile(`${files.directory}/${STATE_COPY}`)],
+    [`${aside.directory}/${COMMIT_HINT}`, await fs.readFile(`${files.directory}/${COMMIT_HINT}`)],
   ];
   for (const [path, bytes] of contents) {
     if (bytes === null) continue;
@@ -80,6 +89,17 @@ export async function setCollectedAside(
 /** Returns whether `setCollectedAside` has filled the directory. */
 export function hasOnlyCollected(fs: FileSystem, aside: ServerFiles): boolean {
   return fs.exists(`${aside.directory}/${COLLECTED_MARK}`);
+}
+
+/** Keeps the mark of a log end that no member has, as the evidence of that loss. */
+export async function setLostEndAside(fs: FileSystem, files: ServerFiles): Promise<void> {
+  const mark = (await fs.readFile(`${files.directory}/${END_MARK}`)) ?? new Uint8Array();
+  await replaceFile(fs, `${(await openDirectory(fs, files)).directory}/${END_MARK}`, mark);
+}
+
+/** Returns whether `setLostEndAside` has filled one of the directories of `listSetAside`. */
+export function showsLostEnd(fs: FileSystem, aside: ServerFiles): boolean {
+  return fs.exists(`${aside.directory}/${END_MARK}`);
 }
 
 /** Deletes one of the directories of `listSetAside`. */

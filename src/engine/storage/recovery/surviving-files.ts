@@ -108,7 +108,7 @@ async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content |
 }
 
 /** An interrupted force leaves a checkpoint at the next index, which does not count. */
-function missesSnapshot(content: Content): boolean {
+export function missesSnapshot(content: Content): boolean {
   return content.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > endOf(content).index + 1);
 }
 

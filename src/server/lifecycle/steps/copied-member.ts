@@ -18,6 +18,8 @@ import {
 } from "../../../engine/storage/copies/copied-files.ts";
 import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
+import { setLostEndAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import type { ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { ServerProcess } from "../../options.ts";
@@ -48,7 +50,7 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   try {
     const isLive = copy.kind === "copy" && !copy.wasStopped;
     const isReady = !isLive && (await findDamage(fs, files, id)) === null;
-    const assembly = isReady ? null : await assembleCopy(fs, files, copy);
+    const assembly = isReady ? null : await assembleForStart(server, copy);
     const fields = { ...(assembly && { lastLogIndex: assembly.last.index }), syncedIndex: copy.mark.index };
     if (copy.kind === "copy" || assembly !== null) process.log.warn(IS_COPY, fields, "startedFromCopy");
     if (assembly === null) return false;
@@ -61,9 +63,15 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
 }
 
 /** Resolves to null unless the files are a copy that lacks nothing but the answers of the voters. */
-export async function pendingCopy({ fs, files }: CopiedServer): Promise<Assembly | null> {
-  const copy = await findCopy(fs, files);
-  return copy && assembleCopy(fs, files, copy);
+export async function pendingCopy(server: CopiedServer): Promise<Assembly | null> {
+  const copy = await findCopy(server.fs, server.files);
+  return copy && assembleForStart(server, copy);
+}
+
+/** Only a force accepts a log that has lost synced entries by a truncation. */
+async function assembleForStart({ fs, files }: CopiedServer, copy: CopiedFiles): Promise<Assembly | null> {
+  const assembly = await assembleCopy(fs, files, copy);
+  return assembly?.isTruncated && endsBefore(assembly.last, copy.mark) ? null : assembly;
 }
 
 /** Resolves to whether the roll call has a bound, and the copy is now the member's files. The caller holds the lock. */
@@ -77,6 +85,8 @@ export async function adoptCopy(
   if (bound === null || configuration.length === 0) return false;
   const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
   const hardState = endsBefore(last, bound) ? hardStateAfterLostEnd(voted, bound) : voted;
+  const synced = await readSyncedEnd(fs, files.directory, state);
+  if ((synced?.index ?? 0) > Math.max(last.index, bound.index)) await setLostEndAside(fs, files);
   await adoptAssembly(fs, files, assembly, hardState);
   return true;
 }

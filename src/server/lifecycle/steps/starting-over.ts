@@ -77,6 +77,7 @@ async function giveUpFiles(
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
   const server = { ...process, ...listening, fs, id, stateDirectory };
+  const kept = process.incidents.keptDirectories().map(({ path }) => path);
   // Only members are admitted meanwhile.
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
@@ -84,7 +85,8 @@ async function giveUpFiles(
     await holdingPort({ ...server, authority }, async () => {
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
       await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
-      for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "verifiedCopy");
+      for (const aside of await listSetAside(fs, files))
+        if (!kept.includes(aside.stateDir)) await discardSetAside(fs, aside, "verifiedCopy");
     });
   } finally {
     await lock.release();

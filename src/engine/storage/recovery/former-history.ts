@@ -1,0 +1,61 @@
+/** Tells by lineages (K5) whether files that are no longer used have writes that the running cluster lacks. Reads no keys or values. */
+import { nullIfExpected } from "../../../base/errors.ts";
+import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
+import type { StateReader } from "../../kv/state-reader.ts";
+import { LineageRecorder, waypointAt, type Waypoint } from "../../kv/state/lineage.ts";
+import type { LogIndex } from "../../raft/entry.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { readCommitHint } from "../log/commit-files.ts";
+import { versionAt } from "../raised-format.ts";
+import { localSource, readLatestState } from "../rebuild/file-source.ts";
+import { isServerData, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
+import { readWithoutSegments } from "./server-recovery.ts";
+import { missesSnapshot } from "./surviving-files.ts";
+
+export interface FormerHistory {
+  /** False: the files are of the running cluster, whose majority has each committed entry unless its disks were rolled back. */
+  readonly needsProof: boolean;
+  /** The last entry that counts. With `needsProof`, that is the last command, because a follower learns of a commit after the client. */
+  readonly index: LogIndex;
+  readonly waypoints: readonly Waypoint[];
+}
+
+/** `clusterId` is the cluster that vouches for its own files, or null. Rejects with RaftKvError if the directory cannot be read. */
+export async function readFormerHistory(
+  fs: FileSystem,
+  files: ServerFiles,
+  clusterId: string | null,
+): Promise<FormerHistory> {
+  const names = (await fs.listDirectory(files.directory)) ?? [];
+  const owner = (await readLatestState(localSource(fs, files)))?.identity.clusterId ?? clusterId;
+  const needsProof = clusterId === null || owner !== clusterId || names.includes(OTHER_HISTORY_MARK);
+  const content = await readWithoutSegments(fs, files).catch(nullIfExpected);
+  if (content === null || missesSnapshot(content))
+    return { needsProof, index: names.some(isServerData) ? Infinity : 0, waypoints: [] };
+  const { state, snapshot, log } = content;
+  const base = snapshot?.info.position.index ?? 0;
+  const entries = log.entries.filter(({ index }) => index > base);
+  const recorder = new LineageRecorder(snapshot?.state.lineage);
+  for (const entry of entries) {
+    const version = Math.max(state.identity.firstVersion ?? 0, versionAt(state.raisedAt, entry.index));
+    if (version >= LINEAGE_VERSION) recorder.add(entry);
+  }
+  const hint = await readCommitHint(fs, files.directory, state.identity.clusterId);
+  const last = entries.findLast(({ index, term, payload }) =>
+    needsProof ? payload.kind === "command" : term === hint?.term && index <= hint.index,
+  );
+  return { needsProof, index: last?.index ?? base, waypoints: recorder.present.waypoints };
+}
+
+/** Returns whether the files must stay until an operator discards them. */
+export function mayHaveOtherWrites(
+  { needsProof, index, waypoints }: FormerHistory,
+  { appliedIndex, lineage }: Pick<StateReader, "appliedIndex" | "lineage">,
+): boolean {
+  if (index === 0) return false;
+  const common = Math.min(index, appliedIndex);
+  const former = waypointAt(waypoints, common);
+  const present = waypointAt(lineage.waypoints, common);
+  if (former === 0 || present === 0) return needsProof;
+  return former !== present || (needsProof && index > appliedIndex);
+}
