@@ -36,7 +36,7 @@ import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT, serverFiles, stateFileServer, STATE_COPY } from "./server-files.ts";
 import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
-import { nullIfExpected } from "../../base/errors.ts";
+import { isDamage, nullIfExpected } from "../../base/errors.ts";
 import { outcomeOf } from "./read-outcome.ts";
 import type { Identity } from "./identity.ts";
 
@@ -153,6 +153,16 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
     ...(raisedAt === undefined ? {} : { raisedAt: [raisedAt].flat() }),
     ...(segments === undefined ? {} : { segments }),
   };
+}
+
+/** Returns null for a damaged file. Throws as decodeStateFile for another format. */
+export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null {
+  try {
+    return decodeStateFile(path, bytes);
+  } catch (error) {
+    if (isDamage(error)) return null;
+    throw error;
+  }
 }
 
 /**

@@ -4,10 +4,9 @@ import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
-import { latestState } from "../../../engine/storage/recovery/latest-state.ts";
+import { latestState, scanLog } from "../../../engine/storage/recovery/latest-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { readIntactPart } from "../../../engine/storage/log/log-file.ts";
 import { stateFileServer } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
@@ -93,16 +92,10 @@ async function replay(
   machine: KvStateMachine,
 ): Promise<string | null> {
   try {
-    for (const path of state.log.map((name) => `${directory}/${name}`)) {
-      const { entries, damage } = readIntactPart(path, await readNamed(fs, path), state.identity);
-      for (const { index, payload } of entries) {
-        if (index <= machine.appliedIndex) continue;
-        if (index > machine.appliedIndex + 1) return `${path}: entries before it are missing`;
-        if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-        else machine.skip(index);
-      }
-      if (damage !== null) return damage.message;
-    }
+    await scanLog(fs, directory, state, machine.appliedIndex, ({ index, payload }) => {
+      if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
+      else machine.skip(index);
+    });
     const synced = (await readSyncedEnd(fs, directory, state))?.index ?? 0;
     return synced > machine.appliedIndex
       ? `the log has lost its end: it was synced up to entry ${synced}`

@@ -1,8 +1,8 @@
 /** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
-import { isDamage, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isServerData, type ServerFiles, STATE_COPY } from "../server-files.ts";
-import { decodeStateFile, isOlderThanCopy, type ServerState } from "../state-file.ts";
+import { stateOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts";
 
 /** The name under which a source has its state file. */
 export const STATE_FILE = "state";
@@ -39,21 +39,21 @@ export async function readFrom(source: FileSource, name: string, maxBytes = Infi
 
 /** Resolves to the later one of the state file and its copy; null if neither is intact, or the source fails. */
 export async function readLatestState(source: FileSource): Promise<ServerState | null> {
-  const read = async (name: string): Promise<ServerState | null> => {
-    const bytes = Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
-    try {
-      return decodeStateFile(name, bytes);
-    } catch (error) {
-      if (isDamage(error)) return null;
-      throw error;
-    }
-  };
   const readBoth = async (): Promise<ServerState | null> => {
-    const state = await read(STATE_FILE);
-    const copy = await read(STATE_COPY);
+    const state = await readState(source, STATE_FILE);
+    const copy = await readState(source, STATE_COPY);
     return state === null || isOlderThanCopy(state, copy) ? copy : state;
   };
   return readBoth().catch(nullIfExpected);
+}
+
+/** Resolves to null if the file is missing or damaged. */
+export async function readState(source: FileSource, name: string): Promise<ServerState | null> {
+  return stateOrNull(name, await wholeFile(source, name));
+}
+
+export async function wholeFile(source: FileSource, name: string): Promise<Buffer> {
+  return Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
 }
 
 /** Yields a whole file. Throws as `source`. */

@@ -1,10 +1,10 @@
 /** Finds out where the log of another member ends, also if its files are damaged. */
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { logFileName, STATE_COPY } from "../server-files.ts";
-import { decodeStateFile, type ServerState } from "../state-file.ts";
+import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
-import { chunksOf, STATE_FILE, type FileSource } from "./file-source.ts";
+import { readState, STATE_FILE, wholeFile, type FileSource } from "./file-source.ts";
 import { readFragment } from "./log-fragment.ts";
 
 /** Resolves to the last readable entry; null if nothing names the files of the log. Rejects as `source`. */
@@ -12,9 +12,7 @@ export async function readLogEnd(source: FileSource): Promise<SnapshotPosition |
   let end: SnapshotPosition | null = null;
   // Either may be damaged, or older than the other one.
   for (const name of [STATE_FILE, STATE_COPY]) {
-    const state = await wholeFile(source, name)
-      .then((bytes) => decodeStateFile(name, bytes))
-      .catch(nullIfExpected);
+    const state = await readState(source, name).catch(nullIfExpected);
     if (state !== null) end = later(end ?? ORIGIN, await endOfNamed(source, state));
   }
   // Both may be older than the last log file.
@@ -42,8 +40,4 @@ async function endOfNamed(
 
 function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
   return endsBefore(a, b) ? b : a;
-}
-
-async function wholeFile(source: FileSource, name: string): Promise<Buffer> {
-  return Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
 }

@@ -8,7 +8,7 @@ import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
 import { unusable } from "../refusal.ts";
 import { isLogFile, snapshotIndexOf, snapshotsAmong, type ServerFiles } from "../server-files.ts";
-import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
+import { stateOrNull, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { localSource, readFrom, type FileSource } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
@@ -143,16 +143,6 @@ async function newestSnapshot(
     if (expected === undefined || found.clusterId === expected) return found;
   }
   return { name: null };
-}
-
-/** Returns null for a damaged file. Throws as decodeStateFile for another format. */
-function stateOrNull(path: string, bytes: Uint8Array): ServerState | null {
-  try {
-    return decodeStateFile(path, bytes);
-  } catch (error) {
-    if (isDamage(error)) return null;
-    throw error;
-  }
 }
 
 /** Returns whether other files were written after the state file, whose term and vote may then be outdated. */

@@ -3,6 +3,7 @@
  * either may be older than the other files, or name files that are lost.
  */
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { assemblies } from "../copies/assembly.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -98,20 +99,33 @@ async function checkedSnapshotEnd(
 async function readableEnd(
   fs: FileSystem,
   directory: string,
-  { log, identity }: ServerState,
+  state: ServerState,
   base: SnapshotPosition,
 ): Promise<SnapshotPosition> {
   let last = base;
-  for (const path of log.map((name) => `${directory}/${name}`)) {
-    const part = await readNamed(fs, path)
-      .then((bytes) => readIntactPart(path, bytes, identity))
-      .catch(nullIfExpected);
-    if (part === null || part.header.firstIndex > last.index + 1) break;
-    const entry = part.entries.at(-1);
-    if (entry !== undefined && entry.index > last.index) last = entry;
-    if (part.damage !== null) break;
-  }
+  await scanLog(fs, directory, state, base.index, (entry) => (last = entry)).catch(nullIfExpected);
   return last;
+}
+
+/** Calls `onEntry` for the entries after `index`, with one file in memory at a time. Rejects at the first damage or gap. */
+export async function scanLog(
+  fs: FileSystem,
+  directory: string,
+  { log, identity }: ServerState,
+  index: LogIndex,
+  onEntry: (entry: Entry) => void,
+): Promise<void> {
+  let next = index + 1;
+  for (const path of log.map((name) => `${directory}/${name}`)) {
+    const { entries, damage } = readIntactPart(path, await readNamed(fs, path), identity);
+    for (const entry of entries) {
+      if (entry.index < next) continue;
+      if (entry.index > next) throw new RaftKvError("corruption", `${path}: entries before it are missing`);
+      onEntry(entry);
+      next += 1;
+    }
+    if (damage !== null) throw damage;
+  }
 }
 
 function snapshotIndexIn({ snapshot }: ServerState): number {
