@@ -71,6 +71,8 @@ export async function pendingCopy(server: CopiedServer): Promise<Assembly | null
 /** Only a force accepts a log that has lost synced entries by a truncation. */
 async function assembleForStart({ fs, files }: CopiedServer, copy: CopiedFiles): Promise<Assembly | null> {
   const assembly = await assembleCopy(fs, files, copy);
+  // The padding is known only for the releases that record an origin.
+  if (copy.mark.origin === undefined) return assembly;
   return assembly?.isTruncated && endsBefore(assembly.last, copy.mark) ? null : assembly;
 }
 

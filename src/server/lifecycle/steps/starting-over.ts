@@ -77,7 +77,7 @@ async function giveUpFiles(
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
   const server = { ...process, ...listening, fs, id, stateDirectory };
-  const kept = process.incidents.keptDirectories().map(({ path }) => path);
+  const kept = new Set(process.incidents.keptDirectories().map(({ path }) => path));
   // Only members are admitted meanwhile.
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
@@ -86,7 +86,7 @@ async function giveUpFiles(
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
       await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
       for (const aside of await listSetAside(fs, files))
-        if (!kept.includes(aside.stateDir)) await discardSetAside(fs, aside, "verifiedCopy");
+        if (!kept.has(aside.stateDir)) await discardSetAside(fs, aside, "verifiedCopy");
     });
   } finally {
     await lock.release();
