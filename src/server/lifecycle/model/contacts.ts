@@ -18,7 +18,7 @@ export function contactsOf(
   { view, wanted }: Pick<Survey, "view" | "wanted">,
   recalled: Recalled,
 ): readonly string[] {
-  const guessed = view === null ? guessedPeers(intent, local) : [];
+  const guessed = view === null ? guessedPeers(intent, local, wanted) : [];
   const order = parseOrder(view?.order || intent.order);
   // An order that has been carried out must not slow down a restart.
   const isPast = local.kind === "files" && isInUse(local) && local.clusterId !== order?.clusterId;
@@ -34,11 +34,20 @@ export function contactsOf(
 }
 
 /** The first machines may have been replaced by ones with higher numbers. So a member that looks for its cluster asks its neighbours, too. */
-function guessedPeers(intent: AutomaticIntent, local: NoFiles | OwnFiles): readonly PeerName[] {
+function guessedPeers(
+  intent: AutomaticIntent,
+  local: NoFiles | OwnFiles,
+  founders: readonly PeerName[],
+): readonly PeerName[] {
   const first = peersBetween(intent.peers, 0, USUAL_SIZE);
-  if (local.kind === "files" && isInUse(local)) return first;
+  const isFounder = founders.some(({ address }) => address === intent.self.address);
+  if (isFounder || (local.kind === "files" && isInUse(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
-  return [...first, ...peersBetween(intent.peers, Math.max(0, ordinal - USUAL_SIZE), ordinal)];
+  return [
+    ...first,
+    ...peersBetween(intent.peers, Math.max(0, ordinal - USUAL_SIZE), ordinal),
+    ...peersBetween(intent.peers, ordinal, ordinal + USUAL_SIZE),
+  ];
 }
 
 /** Returns what a member knows after a survey. A cluster that has answered once stays evidence while it is silent. */

@@ -51,12 +51,13 @@ const AT_M9 = { clusterId: "a", addresses: ["m9:1"] };
 
 test.each<[string, number[], Change[]]>([
   ["the first names", [1, 2, 3, 4], []],
-  ["its neighbours", [0, 1, 2, 3, 4, 7, 8, 9, 10, 11], [flags({ self: peerName(12) })]],
+  ["its neighbours", [0, 1, 2, 3, 4, 7, 8, 9, 10, 11, 13, 14, 15, 16], [flags({ self: peerName(12) })]],
   [
     "its neighbours, with replaced files",
-    [0, 1, 2, 3, 4, 5],
+    [0, 1, 2, 3, 4, 5, 7, 8, 9, 10],
     [flags({ self: peerName(6) }), files({ standing: "replaced" })],
   ],
+  ["no neighbours as a founder", [0, 1, 3, 4], [flags({ self: peerName(2) })]],
   ["no neighbours at a restart", [0, 1, 2, 3, 4], [flags({ self: peerName(12) }), files()]],
   ["the survivor", [1, 2, 3, 4, 9], [order("a:force:m9"), files()]],
   [
