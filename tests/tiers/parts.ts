@@ -224,10 +224,23 @@ const RANDOM_INPUTS: readonly Part[] = [
   })),
 ];
 
+const SEARCH = "bun tests/server/lifecycle/search/run.ts";
+
+const SEARCHES: readonly Part[] = [
+  { name: "search/five", minutes: 2, command: `${SEARCH} --members 5 --faults 1 --at-rest` },
+  {
+    name: "search/five-disks",
+    minutes: 10,
+    command: `${SEARCH} --members 5 --faults 3 --kinds lostDisk --at-rest`,
+  },
+  { name: "search/three", minutes: 20, command: `${SEARCH} --faults 3 --at-rest` },
+];
+
 export const SOAK_PARTS: readonly Part[] = [
   ...COMPATIBILITY,
   ...COMPILER,
   ...REAL_FAULTS,
   ...BENCHMARKS,
+  ...SEARCHES,
   ...RANDOM_INPUTS,
 ];

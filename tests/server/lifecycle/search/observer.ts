@@ -1,0 +1,243 @@
+/** Gathers a member's facts from a state, as src/server/lifecycle/facts/ does from disk and network, and asks `decide`. */
+import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
+import { isStranger } from "../../../../src/net/meant-cluster.ts";
+import { contactsOf, recall, recallClaim } from "../../../../src/server/lifecycle/model/contacts.ts";
+import {
+  type Facts,
+  type Holder,
+  NOTHING_RECALLED,
+  type NoFiles,
+  type OwnFiles,
+  type Presence,
+  type Recalled,
+  type Survey,
+  type SurveyedPeer,
+  bareHolder,
+  isLeading,
+  isOnlyVoter,
+  ownLog,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import { type Intent, RESUME_ONLY, heedsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
+import { UNTOLD } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
+import { LEADERLESS_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
+import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";
+import { leaderIdOf, lists, mayVote, termOf } from "./raft.ts";
+import { isManual } from "./scenarios.ts";
+import {
+  type Files,
+  type Machine,
+  type World,
+  idsOf,
+  machineOf,
+  numberOf,
+  reaches,
+  shared,
+} from "./world.ts";
+
+export const LONG_MS = 60_000;
+/** States have no clocks. At each step, a member may have waited for any of these times. */
+export const WAITS_MS = [LONG_MS, LEADERLESS_MS, 0];
+
+const MAX_DECISIONS = 200_000;
+const SILENT: Presence = { kind: "silent" };
+
+export interface Decision {
+  readonly step: Step;
+  readonly facts: Facts;
+}
+
+const decisions = new Map<string, Decision>();
+const answers = new Map<Machine, Presence>();
+
+export function forgetDecisions(): void {
+  decisions.clear();
+  answers.clear();
+}
+
+/** Returns the next step of a member, which is neither "survey" nor "examine". */
+export function decisionOf(world: World, id: number, waitedMs: number = LONG_MS): Decision {
+  const own = machineOf(world, id);
+  const { view, withoutApi } = world.outside;
+  let key = `${waitedMs} ${id} ${numberOf(own.flags)} ${numberOf(own.disk)} ${numberOf(own.process)} ${view && !withoutApi.includes(id) && numberOf(view)}`;
+  const isFollower = (leaderIdOf(own) ?? id) !== id;
+  for (const other of isFollower ? [] : world.machines) {
+    const answer = answerOf(world, id, other);
+    key += answer === SILENT ? " -" : ` ${numberOf(answer)}${other.process.kind === "serving" ? "s" : ""}`;
+  }
+  let decision = decisions.get(key);
+  if (decision === undefined) {
+    if (decisions.size === MAX_DECISIONS) decisions.clear();
+    decision = decideAnew(world, own, waitedMs);
+    decisions.set(key, decision);
+  }
+  return decision;
+}
+
+function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
+  const { process } = own;
+  const intent = intentOf(world, own);
+  let recalled = "recalled" in process ? process.recalled : NOTHING_RECALLED;
+  const [claimant] =
+    waitedMs > 0 && own.disk.files === null && heedsClaims(intent) ? callersOf(world, own.id) : [];
+  if (claimant) recalled = recallClaim(recalled, { ...holderOf(claimant, null), id: own.id });
+  let local = localOf(
+    own,
+    process.kind === "serving" || ("answer" in process && process.answer.kind === "holder"),
+  );
+  let asks = process.kind === "serving";
+  for (;;) {
+    const survey = asks ? surveyOf(world, own.id, intent, local, recalled) : null;
+    if (survey !== null && intent.kind === "automatic") recalled = recall(recalled, survey);
+    const facts = {
+      intent,
+      local,
+      survey,
+      recalled,
+      waitedMs,
+      leaderlessMs: leaderIdOf(own) === null ? waitedMs : 0,
+    };
+    const step = world.scenario.decide(facts);
+    const opensAlone =
+      step.kind === "serve" && intent.kind === "automatic" && own.disk.files?.voters.join() === `${own.id}`;
+    if (step.kind === "survey") asks = true;
+    else if (step.kind === "examine") local = localOf(own, true);
+    else if (opensAlone && local.kind === "files" && local.phase === "closed")
+      local = localOf(own, true, "opened");
+    else return { step, facts };
+  }
+}
+
+/** Returns the files of the serving members that list member `id`, and call it. */
+export function callersOf(world: World, id: number): readonly Files[] {
+  return world.machines.flatMap(({ id: from, process, disk: { files } }) =>
+    process.kind === "serving" && from !== id && files && lists(files, id) && reaches(world, from, id)
+      ? [files]
+      : [],
+  );
+}
+
+function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
+  if (!isManual(scenario))
+    return automatic(id, scenario.intent === "platform" ? PLATFORM : null, flags.order);
+  return {
+    ...RESUME_ONLY,
+    addresses: [addressOf(id)],
+    creation: flags.creation === "bootstrap" ? bootstrapOf(id, scenario.founders) : { kind: flags.creation },
+    rejoinsIfListed: scenario.intent === "rejoinsIfListed",
+    force: flags.force ? { bump: 0 } : null,
+  };
+}
+
+function localOf(
+  own: Machine,
+  hasReadLog: boolean,
+  phase: "closed" | "opened" = "closed",
+): NoFiles | OwnFiles {
+  const { files, earlier, refusedOrder, lastForce } = own.disk;
+  if (files === null) return { kind: "empty", earlier, refusedOrder };
+  return {
+    ...files.mark,
+    kind: "files",
+    refusedOrder,
+    lastForce,
+    condition: files.condition,
+    listed: membersOf(files).map(({ address }) => address),
+    formerClusters: files.formerClusters,
+    yieldsToClaims: false,
+    log: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
+    phase: own.process.kind === "serving" ? "serving" : phase,
+  };
+}
+
+function membersOf({ voters, learners }: Files): Configuration {
+  return [...voters, ...learners].map((id) => ({ id, address: addressOf(id), voter: voters.includes(id) }));
+}
+
+export function holderOf(files: Files, leaderId: number | null): Holder {
+  const { mark, log, learners, configurationIndex, formerClusters } = files;
+  return {
+    ...bareHolder(mark.clusterId, { index: log.length, term: termOf(log) }),
+    id: mark.id,
+    leaderId,
+    mayVote: mayVote(files),
+    members: membersOf(files),
+    configurationIndex,
+    unstarted: learners,
+    formerClusters,
+    isBlank: log.length === 0,
+  };
+}
+
+export function answerOf(world: World, asker: number, machine: Machine): Presence {
+  const { process, disk } = machine;
+  if (process.kind === "down" || !reaches(world, asker, machine.id)) return SILENT;
+  let answer = answers.get(machine);
+  if (answer === undefined) {
+    const status = disk.files && {
+      ...holderOf(disk.files, leaderIdOf(machine)),
+      refusedOrder: disk.refusedOrder,
+    };
+    answer = shared(process.kind === "serving" ? (status ?? SILENT) : process.answer);
+    answers.set(machine, answer);
+  }
+  return answer;
+}
+
+/** A follower asks no member, and a leader asks only for statuses (serving-loop.ts). */
+function surveyOf(
+  world: World,
+  id: number,
+  intent: Intent,
+  local: NoFiles | OwnFiles,
+  recalled: Recalled,
+): Survey {
+  const { scenario, outside, machines } = world;
+  const failure = outside.withoutApi.includes(id) ? "no answer" : "";
+  const view = failure === "" ? outside.view : null;
+  // An operator who adds a member by hand names the present ones in its flags.
+  const named =
+    intent.kind === "manual" && intent.creation?.kind !== "bootstrap" ? idsOf(machines) : scenario.founders;
+  const wanted = (outside.view === null ? named : idsOf(view === null ? [] : machines)).map(peerName);
+  const unasked = { view, wanted, failure, isRemoved: false, peers: [] };
+  const log = ownLog(local);
+  const hasLeader = log !== null && log.leaderId !== null;
+  if (hasLeader && !isLeading(log)) return unasked;
+  const listed = log?.members.map(({ address }) => address) ?? [];
+  if (intent.kind === "automatic" && !hasLeader)
+    return {
+      ...unasked,
+      peers: ask(world, id, [...contactsOf(intent, local, unasked, recalled), ...listed], "logs"),
+    };
+  const looksFurther =
+    log === null || log.formerClusters.length > 0 || (intent.kind === "automatic" && isOnlyVoter(log));
+  const further = looksFurther ? wanted.map(({ address }) => address) : [];
+  return {
+    ...unasked,
+    peers: ask(world, id, [...further, ...(recalled.cluster?.addresses ?? []), ...listed], "status"),
+  };
+}
+
+/** Asks the `contacts`, and then the members that those list. */
+export function ask(
+  world: World,
+  id: number,
+  contacts: readonly string[],
+  asks: "status" | "logs",
+): readonly SurveyedPeer[] {
+  const known = new Set([addressOf(id), ...contacts]);
+  const peers: SurveyedPeer[] = [];
+  for (const address of known) {
+    if (address === addressOf(id)) continue;
+    const machine = world.machines.find((each) => addressOf(each.id) === address);
+    const answer = machine === undefined ? SILENT : answerOf(world, id, machine);
+    if (answer.kind !== "holder") peers.push({ ...(answer.kind === "starting" ? UNTOLD : answer), address });
+    else if (asks === "status" && machine?.process.kind !== "serving") peers.push({ ...UNTOLD, address });
+    else if (isStranger(answer, [...known])) peers.push({ kind: "stranger", address });
+    else {
+      peers.push({ ...answer, address });
+      for (const member of answer.members) known.add(member.address);
+    }
+  }
+  return peers;
+}

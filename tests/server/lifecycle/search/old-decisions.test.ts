@@ -1,0 +1,104 @@
+/** Shows that the search finds wrong decisions. Each is a wrapper around `decide`, and the first three are those of release 0.5. */
+import { expect } from "bun:test";
+import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
+import {
+  type Facts,
+  type Holder,
+  NOTHING_RECALLED,
+  ownLog,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import { automaticOf } from "../../../../src/server/lifecycle/model/intent.ts";
+import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
+import { longTest } from "../../../long-test.ts";
+import { type Scenario, scenarioOf } from "./scenarios.ts";
+import { search } from "./search.ts";
+
+function bootstrapsInSpiteOfOrder(facts: Facts): Step {
+  const unordered = decide({ ...facts, intent: { ...automaticOf(facts.intent), order: "" } });
+  return unordered.kind === "bootstrap" ? unordered : decide(facts);
+}
+
+function servesWhenNamedAsLost(facts: Facts): Step {
+  const step = decide(facts);
+  return step.kind === "wait" && step.obstacle === "namedAsLost"
+    ? { kind: "serve", advice: null, rival: null }
+    : step;
+}
+
+function asksOnlyFirstFive(facts: Facts): Step {
+  const { local, survey } = facts;
+  if (local.kind !== "empty" || survey === null) return decide(facts);
+  const peers = survey.peers.filter(({ address }) => /^m[0-4]:/.test(address));
+  return decide({ ...facts, recalled: NOTHING_RECALLED, survey: { ...survey, peers } });
+}
+
+function withoutTerm<T extends Holder>(holder: T): T {
+  return { ...holder, last: { index: holder.last.index, term: undefined } };
+}
+
+function ranksWithoutTerms(facts: Facts): Step {
+  const { local, survey } = facts;
+  const log = ownLog(local);
+  return decide({
+    ...facts,
+    local: local.kind === "files" && log !== null ? { ...local, log: withoutTerm(log) } : local,
+    survey: survey && {
+      ...survey,
+      peers: survey.peers.map((peer) => (peer.kind === "holder" ? withoutTerm(peer) : peer)),
+    },
+  });
+}
+
+function forcesAtEachStart(facts: Facts): Step {
+  const { local } = facts;
+  return decide(
+    local.kind === "files" && local.lastForce === "done"
+      ? { ...facts, local: { ...local, lastForce: "none" } }
+      : facts,
+  );
+}
+
+function waitsForAllMembers(facts: Facts): Step {
+  const step = decide(facts);
+  const missesOne = facts.survey?.peers.some(({ kind, address }) => kind === "silent" && address === "m0:1");
+  return step.kind === "serve" && missesOne ? { kind: "wait", obstacle: "noLeader", advice: null } : step;
+}
+
+longTest.each<[string, RegExp, Partial<Scenario>]>([
+  [
+    "founders that bootstrap in spite of an order",
+    /^rule 1: .* an order/,
+    { decide: bootstrapsInSpiteOfOrder, faultKinds: ["lostDisk"], bounds: { faults: 2, orders: 1 } },
+  ],
+  [
+    "members that serve while they are named as lost",
+    /^rule 2: .* names it as lost/,
+    { decide: servesWhenNamedAsLost },
+  ],
+  [
+    "a member that waits beside its cluster",
+    /^rule 7: .* no member prints a command/,
+    { decide: asksOnlyFirstFive, members: [5, 6, 7], faultKinds: ["lostDisk"] },
+  ],
+  [
+    "an order after a short partition",
+    /^rule 7: .* short partition/,
+    { decide: (facts) => decide({ ...facts, leaderlessMs: 10 * facts.leaderlessMs }) },
+  ],
+  [
+    "a ranking without terms",
+    /^rule 7: .* lacks writes/,
+    {
+      ...scenarioOf("automatic", 4, { faults: 3, orders: 0 }),
+      decide: ranksWithoutTerms,
+      timing: "atRest",
+      faultKinds: ["partition", "crash"],
+    },
+  ],
+  ["a flag that forces at each start", /^rule 5/, { intent: "manual", decide: forcesAtEachStart }],
+  ["a majority that waits", /^rule 6/, { decide: waitsForAllMembers, faultKinds: ["partition"] }],
+])("the search finds %s", (_, expected, changes) => {
+  expect(search({ ...scenarioOf("automatic", 3, { faults: 1, orders: 1 }), ...changes }).violation).toMatch(
+    expected,
+  );
+});

@@ -1,0 +1,28 @@
+import { expect, test } from "bun:test";
+import { longTest } from "../../../long-test.ts";
+import { type Scenario, scenariosOf } from "./scenarios.ts";
+import { boundsText, resultText, search } from "./search.ts";
+
+function titled(scenarios: readonly Scenario[]): [string, Scenario][] {
+  return scenarios.map((scenario) => [boundsText(scenario), scenario]);
+}
+
+const QUICK = scenariosOf(3, 1, "atRest", ["lostDisk"]).filter(({ bounds }) => bounds.faults > 0);
+const LONG = [
+  ...scenariosOf(3, 1, "anyTime"),
+  ...scenariosOf(3, 2, "atRest"),
+  ...scenariosOf(3, 3, "atRest").filter(({ bounds }) => bounds.orders === 0),
+  ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(({ bounds }) => bounds.orders === 1),
+];
+
+test.each(titled(QUICK))("the rules of a start hold for %s", (_, scenario) => {
+  const { states, violation } = search(scenario);
+  expect(violation).toBe("");
+  expect(states).toBeGreaterThan(1);
+});
+
+longTest.each(titled(LONG))("the rules of a start hold for %s", (_, scenario) => {
+  const result = search(scenario);
+  process.stdout.write(`${resultText(scenario, result)}\n`);
+  expect(result.violation).toBe("");
+});

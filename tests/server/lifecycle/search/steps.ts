@@ -1,0 +1,279 @@
+/** The effects of the steps, as src/server/lifecycle/act.ts has them. A process that has changed its files ends, and starts again later. */
+import { defined } from "../../../../src/base/assert.ts";
+import {
+  type Facts,
+  type Mark,
+  type Presence,
+  bareHolder,
+  holdersAmong,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
+import { NO_CLUSTER, type Order, orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import { UNTOLD, presenceWhileWaiting } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
+import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
+import { relevantAddresses, relevantRecall } from "./reductions.ts";
+import {
+  type Cluster,
+  type Files,
+  type World,
+  atEach,
+  clusterOf,
+  filesAt,
+  machineOf,
+  reaches,
+  shared,
+  stopped,
+  withDisk,
+  withFiles,
+  withMachine,
+  withView,
+} from "./world.ts";
+
+const FORCE_FLAG = "--force-new-cluster";
+
+/** The state after a step, and then those that a crash within the step can leave. */
+export type Outcomes = readonly [World, ...World[]];
+
+export function takeStep(world: World, id: number, { step, facts }: Decision): Outcomes {
+  const { process, flags, disk } = machineOf(world, id);
+  if (process.kind === "serving") {
+    if (step.kind === "serve") return [world];
+    if (!["giveUp", "fence", "refuseOrder"].includes(step.kind)) return [stopped(world, id)];
+  }
+  switch (step.kind) {
+    case "serve":
+      return [
+        withMachine(
+          flags.force || disk.lastForce === "none" ? world : withDisk(world, id, { lastForce: "none" }),
+          id,
+          { process: { kind: "serving", leaderId: null } },
+        ),
+      ];
+    case "wait":
+      return [answering(world, id, facts, presenceWhileWaiting(facts, step))];
+    case "refuse":
+      return [failed(world, id, facts)];
+    case "bootstrap":
+      return bootstrap(answering(world, id, facts, { kind: "empty" }, "bootstrapping"), id);
+    case "apply":
+    case "join":
+    case "rejoin":
+      return enter(world, id, facts, step.kind, step.clusterId);
+    case "found":
+      return found(stopped(world, id), id, step.order);
+    case "record":
+      return record(stopped(world, id), id);
+    case "force":
+      return force(world, id, facts);
+    case "giveUp": {
+      const contacts = relevantAddresses(
+        world,
+        holdersAmong(facts.survey?.peers ?? []).map(({ address }) => address),
+      );
+      const { clusterId } = filesAt(world, id).mark;
+      return [
+        withFiles(stopped(world, id), id, { mark: { clusterId, id, standing: step.standing, contacts } }),
+      ];
+    }
+    case "fence":
+      return [
+        withFiles(stopped(world, id), id, { condition: step.why === "claimed" ? "claimed" : "forked" }),
+      ];
+    case "putAway":
+      return [putAway(stopped(world, id), id)];
+    case "refuseOrder": {
+      const present = facts.survey?.view?.record;
+      return [
+        present
+          ? withView(world, { record: { ...present, refused: step.text } })
+          : withDisk(world, id, { refusedOrder: step.text }),
+      ];
+    }
+    default:
+      throw new Error(`the search has no step ${step.kind}`);
+  }
+}
+
+function answering(
+  world: World,
+  id: number,
+  facts: Facts,
+  answer: Presence,
+  kind: "waiting" | "bootstrapping" | "forcing" = "waiting",
+): World {
+  return withMachine(world, id, { process: { kind, answer, recalled: relevantRecall(world, facts) } });
+}
+
+function failed(world: World, id: number, facts: Facts): World {
+  return facts.intent.kind === "manual"
+    ? stopped(world, id)
+    : answering(world, id, facts, presenceWhileWaiting(facts, null));
+}
+
+function putAway(world: World, id: number): World {
+  const { files, earlier } = machineOf(world, id).disk;
+  if (files === null) return world;
+  const addresses = [...new Set([...(earlier?.addresses ?? []), ...(files.mark.contacts ?? [])])];
+  return withDisk(world, id, { files: null, earlier: { clusterId: files.mark.clusterId, addresses } });
+}
+
+function create(world: World, files: Files): World {
+  const { id } = files.mark;
+  return withDisk(stopped(world, id), id, {
+    files,
+    lastForce: machineOf(world, id).flags.force ? "done" : "none",
+  });
+}
+
+function firstFiles(mark: Mark, voters: readonly number[], formerClusters: readonly string[]): Files {
+  return {
+    mark,
+    formerClusters,
+    condition: "intact",
+    log: [[0, ""]],
+    voters,
+    learners: [],
+    configurationIndex: 0,
+  };
+}
+
+function nextClusterId({ clusters }: World): string {
+  return (10 + clusters.length).toString(36);
+}
+
+/** Notes for the rules that member `id` begins a cluster. */
+function begin(world: World, id: number, began: Cluster["began"]): World {
+  const { files } = machineOf(world, id).disk;
+  const missedFiles =
+    (files !== null && clusterOf(world, files).missedFiles) ||
+    world.machines.some(
+      (each) =>
+        each.lostDisk !== null ||
+        (each.id !== id && each.disk.files !== null && answerOf(world, id, each).kind !== "holder"),
+    );
+  const cluster = { clusterId: nextClusterId(world), began, missedFiles, committed: [] };
+  return { ...world, clusters: shared([...world.clusters, cluster]) };
+}
+
+function noteActed(world: World, id: number, order: string): World {
+  return order === "" ? world : withDisk(world, id, { acted: [...machineOf(world, id).disk.acted, order] });
+}
+
+/** The first founder creates the cluster when all wait for it, and its own files last. */
+function bootstrap(world: World, id: number): Outcomes {
+  const { founders } = world.scenario;
+  const isReady = (each: number): boolean =>
+    machineOf(world, each).process.kind === "bootstrapping" && reaches(world, id, each);
+  if (id !== founders[0] || !founders.every(isReady)) return [world];
+  return [
+    createCluster(world, founders, founders),
+    createCluster(world, founders, founders.slice(1)),
+    createCluster(world, founders, founders.slice(1, 2)),
+  ];
+}
+
+/** Begins a cluster of the `voters`, of which the members `created` get their files. */
+export function createCluster(world: World, voters: readonly number[], created: readonly number[]): World {
+  const first = defined(voters[0], "a cluster has a voter");
+  const { order } = machineOf(world, first).flags;
+  const clusterId = nextClusterId(world);
+  return atEach(begin(world, first, order === "" ? "unordered" : "ordered"), created, (next, id) =>
+    noteActed(create(next, firstFiles({ clusterId, id, standing: "member" }, voters, [])), id, order),
+  );
+}
+
+function enter(
+  world: World,
+  id: number,
+  facts: Facts,
+  way: "apply" | "join" | "rejoin",
+  clusterId: string | undefined,
+): Outcomes {
+  const leader = leadersOf(world).find(
+    (each) => reaches(world, id, each) && filesAt(world, each).mark.clusterId === clusterId,
+  );
+  if (leader === undefined) return [failed(world, id, facts)];
+  if (way === "apply") return [addLearner(stopped(world, id), leader, id)];
+  const files = filesAt(world, leader);
+  if (!lists(files, id)) return [failed(world, id, facts)];
+  // The entry only serves to retire earlier files.
+  const mayReturn = machineOf(world, id).lostDisk?.files?.mark.clusterId === clusterId;
+  const admitted = mayReturn ? reconfigure(world, leader, `rejoin ${id}`) : world;
+  return [
+    create(admitted, { ...files, mark: { ...files.mark, id }, log: [], learners: [], configurationIndex: 0 }),
+    admitted,
+  ];
+}
+
+function found(world: World, id: number, order: Order | null): Outcomes {
+  const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
+  const mark: Mark = {
+    clusterId: nextClusterId(world),
+    id,
+    standing: "pending",
+    replaces,
+    ...(order && { order: orderText(order) }),
+  };
+  const given = world.outside.view?.order ?? "";
+  const emptied = putAway(world, id);
+  return [
+    create(
+      begin(emptied, id, given === "" ? "unordered" : "ordered"),
+      firstFiles(mark, [id], replaces === null ? [] : [replaces]),
+    ),
+    emptied,
+  ];
+}
+
+function record(world: World, id: number): Outcomes {
+  const { clusterId, replaces } = filesAt(world, id).mark;
+  const { record: former, order } = defined(world.outside.view, "there is a platform");
+  const replaced = [...(former?.replaced ?? []), ...(replaces ? [replaces] : [])];
+  const swapped =
+    former?.clusterId === clusterId
+      ? world
+      : noteActed(withView(world, { record: { clusterId, replaced, version: "" } }), id, order);
+  return [withFiles(swapped, id, { mark: { clusterId, id, standing: "member" } }), swapped];
+}
+
+/** Takes two steps: the member announces its force, and later asks the guard. */
+function force(world: World, id: number, facts: Facts): Outcomes {
+  const { process, flags } = machineOf(world, id);
+  const { view } = world.outside;
+  const files = filesAt(world, id);
+  const { clusterId, last, members, isBlank } = holderOf(files, null);
+  if (isBlank) return [failed(world, id, facts)];
+  if (process.kind !== "forcing") {
+    const notice: Presence = { ...bareHolder(clusterId, last), id, forceState: "asking" };
+    return [answering(world, id, facts, view === null ? notice : UNTOLD, "forcing")];
+  }
+  const verdict = judgeForce(
+    { clusterId, id, last },
+    ask(
+      world,
+      id,
+      members.map(({ address }) => address),
+      "logs",
+    ),
+  );
+  if (verdict.kind === "askAgain") return [world];
+  if (verdict.kind === "refuse")
+    return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, facts)];
+  const order = flags.force ? FORCE_FLAG : (view?.order ?? flags.order);
+  const mark: Mark = {
+    clusterId: nextClusterId(world),
+    id,
+    standing: "member",
+    ...(view && { standing: "pending", replaces: clusterId, forcedAt: last }),
+  };
+  const forced = create(begin(world, id, "forced"), {
+    ...firstFiles(mark, [id], [...files.formerClusters, clusterId]),
+    log: [...files.log, [termOf(files.log) + 1, "members"]],
+    configurationIndex: last.index + 1,
+  });
+  if (view !== null) return [forced];
+  return flags.force
+    ? [noteActed(forced, id, order), withDisk(forced, id, { lastForce: "none" })]
+    : [noteActed(forced, id, order)];
+}

@@ -1,0 +1,228 @@
+/** One state of the search. It is immutable, and equal parts are the same object, so that states compare cheaply. */
+import { defined } from "../../../../src/base/assert.ts";
+import type {
+  Condition,
+  KnownCluster,
+  Mark,
+  OwnFiles,
+  Presence,
+  Recalled,
+} from "../../../../src/server/lifecycle/model/facts.ts";
+import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { Scenario } from "./scenarios.ts";
+
+export interface World {
+  readonly scenario: Scenario;
+  readonly machines: readonly Machine[];
+  readonly outside: Outside;
+  /** In the order of their creation. Only the rules and Raft read this. */
+  readonly clusters: readonly Cluster[];
+  /** The order that the operator has read last, and may give to any member at any later time; "": none. */
+  readonly printed: string;
+  readonly left: Bounds;
+}
+
+export interface Bounds {
+  readonly faults: number;
+  /** Orders that the operator reads, or starts with a new --force-new-cluster. */
+  readonly orders: number;
+}
+
+export interface Outside {
+  /** The machines at one side of a partition. */
+  readonly cutOff: readonly number[];
+  readonly withoutApi: readonly number[];
+  readonly view: PlatformView | null;
+}
+
+export interface Machine {
+  /** Both the ordinal and the member id. */
+  readonly id: number;
+  readonly flags: Flags;
+  readonly disk: Disk;
+  /** The disk that was lost last, and may return. */
+  readonly lostDisk: Disk | null;
+  readonly process: Process;
+}
+
+export interface Flags {
+  readonly order: string;
+  readonly force: boolean;
+  readonly creation: "bootstrap" | "added" | "lost";
+}
+
+export type Process =
+  | { readonly kind: "down" }
+  | { readonly kind: "serving"; readonly leaderId: number | null }
+  | {
+      readonly kind: "waiting" | "bootstrapping" | "forcing";
+      readonly answer: Presence;
+      readonly recalled: Recalled;
+    };
+
+export interface Disk {
+  readonly files: Files | null;
+  readonly earlier: KnownCluster | null;
+  readonly refusedOrder: string;
+  readonly lastForce: OwnFiles["lastForce"];
+  /** The orders that have acted on this disk. Only the rules read this. */
+  readonly acted: readonly string[];
+}
+
+export interface Files {
+  readonly mark: Mark;
+  readonly formerClusters: readonly string[];
+  readonly condition: Condition;
+  /** Empty until a member that has joined hears its leader. */
+  readonly log: readonly Entry[];
+  readonly voters: readonly number[];
+  readonly learners: readonly number[];
+  readonly configurationIndex: number;
+}
+
+export type Entry = readonly [term: number, content: string];
+
+export interface Cluster {
+  readonly clusterId: string;
+  readonly began: "unordered" | "forced" | "ordered";
+  /** Whether files of an earlier cluster were out of reach when this one began. */
+  readonly missedFiles: boolean;
+  readonly committed: readonly Entry[];
+}
+
+/** An event, and the state after it. */
+export type Transition = readonly [event: string, next: World];
+
+export const DOWN: Process = { kind: "down" };
+export const EMPTY_DISK: Disk = {
+  files: null,
+  earlier: null,
+  refusedOrder: "",
+  lastForce: "none",
+  acted: [],
+};
+
+const byText = new Map<string, object>();
+const numbers = new Map<object, number>();
+
+/** Returns the first object that was equal to `value`. */
+export function shared<T extends object>(value: T, textOf: (value: T) => string = JSON.stringify): T {
+  if (numbers.has(value)) return value;
+  const text = textOf(value);
+  const known = byText.get(text);
+  if (known !== undefined) return known as T;
+  byText.set(text, value);
+  numbers.set(value, numbers.size);
+  return value;
+}
+
+function sharedMachine({ id, flags, disk, lostDisk, process }: Machine): Machine {
+  const machine = { id, flags: shared(flags), disk: shared(disk), lostDisk, process: shared(process) };
+  return shared(
+    machine,
+    () =>
+      `${id} ${numberOf(machine.flags)} ${numberOf(machine.disk)} ${lostDisk && numberOf(lostDisk)} ${numberOf(machine.process)}`,
+  );
+}
+
+export function numberOf(value: object): number {
+  return numbers.get(value) ?? numberOf(shared(value));
+}
+
+/** Frees the memory of a search that has ended. */
+export function forgetShared(): void {
+  byText.clear();
+  numbers.clear();
+}
+
+/** Identifies what the members can observe and do, which leaves out the bounds and the operator's memory. */
+export function keyOf({ machines, outside, clusters }: World): string {
+  return [...machines, outside, clusters].map(numberOf).join();
+}
+
+export function newMachine(id: number, creation: Flags["creation"]): Machine {
+  return sharedMachine({
+    id,
+    flags: { order: "", force: false, creation },
+    disk: EMPTY_DISK,
+    lostDisk: null,
+    process: DOWN,
+  });
+}
+
+export function machineOf({ machines }: World, id: number): Machine {
+  return defined(
+    machines.find((machine) => machine.id === id),
+    "the machine exists",
+  );
+}
+
+export function filesAt(world: World, id: number): Files {
+  return defined(machineOf(world, id).disk.files, "the machine has files");
+}
+
+export function clusterOf({ clusters }: World, { mark }: Files): Cluster {
+  return defined(
+    clusters.find(({ clusterId }) => clusterId === mark.clusterId),
+    "files have a cluster",
+  );
+}
+
+export function idsOf(machines: readonly Machine[]): readonly number[] {
+  return machines.map(({ id }) => id);
+}
+
+/** The empty subset comes first. */
+export function subsetsOf(ids: readonly number[]): readonly (readonly number[])[] {
+  return Array.from({ length: 2 ** ids.length }, (_, bits) =>
+    ids.filter((id) => (bits >> ids.indexOf(id)) % 2 === 1),
+  );
+}
+
+export function reaches({ outside }: World, from: number, to: number): boolean {
+  return outside.cutOff.includes(from) === outside.cutOff.includes(to);
+}
+
+export function withMachine(world: World, id: number, change: Partial<Machine>): World {
+  return {
+    ...world,
+    machines: world.machines.map((each) => (each.id === id ? sharedMachine({ ...each, ...change }) : each)),
+  };
+}
+
+export function withDisk(world: World, id: number, change: Partial<Disk>): World {
+  return withMachine(world, id, { disk: { ...machineOf(world, id).disk, ...change } });
+}
+
+export function withFiles(world: World, id: number, change: Partial<Files>): World {
+  return withDisk(world, id, { files: { ...filesAt(world, id), ...change } });
+}
+
+export function withOutside(world: World, change: Partial<Outside>): World {
+  return { ...world, outside: shared({ ...world.outside, ...change }) };
+}
+
+export function withView(world: World, change: Partial<PlatformView>): World {
+  return withOutside(world, {
+    view: shared({ ...defined(world.outside.view, "there is a platform"), ...change }),
+  });
+}
+
+export function stopped(world: World, id: number): World {
+  return withMachine(world, id, { process: DOWN });
+}
+
+export function spend(world: World, bound: keyof Bounds): World {
+  return { ...world, left: { ...world.left, [bound]: world.left[bound] - 1 } };
+}
+
+/** Applies `change` to each of the machines `ids`. */
+export function atEach(
+  world: World,
+  ids: readonly number[],
+  change: (world: World, id: number) => World,
+): World {
+  let next = world;
+  for (const id of ids) next = change(next, id);
+  return next;
+}
