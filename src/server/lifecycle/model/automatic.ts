@@ -149,7 +149,9 @@ function withFilesInUse(scene: Scene, local: OwnFiles): Step {
     return serveUnlessSecond(scene, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null) return withLeader(scene, local, self);
-  if (hasLeader || local.log === "unread" || (isServing && !isLeaderless))
+  // Another force would bring back the second cluster that has given way.
+  const hasGivenWay = local.condition === "forked" && scene.clusters.some(({ leader }) => leader !== null);
+  if (hasLeader || hasGivenWay || local.log === "unread" || (isServing && !isLeaderless))
     return serveUnlessSecond(scene, local);
   return stepOfOrder(scene) ?? withIneffectiveOrder(scene, local);
 }

@@ -75,10 +75,10 @@ function rivalsOf(
   { clusterId, formerClusters }: OwnFiles,
   peers: readonly SurveyedPeer[],
 ): readonly (SurveyedPeer & Holder)[] {
-  const former = formerClusters.at(-1);
-  if (former === undefined) return [];
+  const own = new Set([...formerClusters, clusterId]);
   return holdersAmong(peers).filter(
-    (peer) => peer.clusterId !== clusterId && peer.leaderId !== null && peer.formerClusters.at(-1) === former,
+    (peer) =>
+      !own.has(peer.clusterId) && peer.leaderId !== null && peer.formerClusters.some((id) => own.has(id)),
   );
 }
 

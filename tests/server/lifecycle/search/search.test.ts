@@ -13,6 +13,7 @@ const LONG = [
   ...scenariosOf(3, 2, "atRest"),
   ...scenariosOf(3, 3, "atRest").filter(({ bounds }) => bounds.orders === 0),
   ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(({ bounds }) => bounds.orders === 1),
+  ...scenariosOf(3, 3, "atRest", ["crash", "partition"]).filter(({ bounds }) => bounds.orders === 2),
 ];
 
 test.each(titled(QUICK))("the rules of a start hold for %s", (_, scenario) => {
