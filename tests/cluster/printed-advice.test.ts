@@ -59,7 +59,8 @@ function logged(cluster: Deployment, n: number, pattern: RegExp): Promise<string
 }
 
 async function printedOrder(cluster: Deployment, n: number): Promise<readonly string[]> {
-  return (await logged(cluster, n, /--replace-cluster [^"\\]+/)).split(" ");
+  const printed = await logged(cluster, n, /--replace-cluster [^"\\]+/);
+  return printed.replaceAll("'", "").split(" ");
 }
 
 longTest("B9: founders that have lost their disks wait for the survivor that the order names", async () => {
