@@ -126,7 +126,7 @@ test("a bare force counts only without --auto-join", () => {
     environment,
   );
   expect(flags).toMatchObject({ "force-new-cluster": false, "auto-join": true, "auto-rejoin": true });
-  expect([...ignored]).toEqual([[expect.stringContaining("--survivor"), ["force-new-cluster"]]]);
+  expect([...ignored]).toEqual([[expect.stringContaining(":force:NAME"), ["force-new-cluster"]]]);
   expect(readFlags([], environment).flags["force-new-cluster"]).toBe(true);
 });
 

@@ -85,7 +85,12 @@ export async function serve(
   const { fs } = peers.server;
   const process = newProcess(optionsOf(peers, intent));
   const local = await createFiles(peers, identity);
-  const node = { status: () => peers.own, termAt: () => 1, health: { damagedValues: 0 } };
+  const node = {
+    status: () => peers.own,
+    termAt: () => 1,
+    health: { damagedValues: 0 },
+    feed: { archive: { statuses: () => [] } },
+  };
   const loop = new ServingLoop(process, local, { files: { fs, identity }, node } as unknown as ServingParts);
   return { running: loop.run(peers.stop), claim: claimHandler(process, identity, peers.node) };
 }
