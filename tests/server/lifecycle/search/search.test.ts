@@ -11,7 +11,7 @@ const QUICK = scenariosOf(3, 1, "atRest", ["lostDisk"]).filter(({ bounds }) => b
 const LONG = [
   ...scenariosOf(3, 1, "anyTime"),
   ...scenariosOf(3, 2, "atRest"),
-  ...scenariosOf(3, 3, "atRest").filter(({ bounds }) => bounds.orders === 0),
+  ...scenariosOf(3, 3, "atRest").filter(({ name, bounds }) => bounds.orders === 0 || name === "platform"),
   ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(({ bounds }) => bounds.orders === 1),
   ...scenariosOf(3, 3, "atRest", ["crash", "partition"]).filter(({ bounds }) => bounds.orders === 2),
 ];
