@@ -5,76 +5,103 @@ import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { install, installClient } from "./packages.ts";
+import { install, installClient, type Installer } from "./packages.ts";
 import { tryCluster } from "./try-executable.ts";
 import { tryImports } from "./try-import.ts";
-import { installTools, tryTools } from "./try-tools.ts";
+import { installTools, tryTools, type Installed } from "./try-tools.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 const MAX_CLIENT_MB = 20;
 
 await using temporary = await temporaryDirectory();
 process.env["XDG_CACHE_HOME"] = `${temporary.path}/cache`;
+// The packages are tried with their default, whichever compiler builds this checkout.
+process.env["RAFTKV_COMPILER"] = "";
 const [{ filename }] = await $`npm pack --json --pack-destination ${temporary.path}`.cwd(ROOT).json();
 const tarball = `${temporary.path}/${filename}`;
 const url = `git+file://${ROOT}#${(await $`git rev-parse HEAD`.cwd(ROOT).text()).trim()}`;
 
-const WAYS = [
-  { what: "a git URL, with install scripts", flags: ["--global", "--allow-scripts=bun", url], bin: "bin" },
-  {
-    what: "a tarball, without install scripts",
-    flags: ["--global", "--ignore-scripts", tarball],
-    bin: "bin",
-  },
-  { what: "a tarball, into a project", flags: ["--ignore-scripts", tarball], bin: "node_modules/.bin" },
-];
+const tools = await installTools(`${temporary.path}/tools`);
 
-for (const [at, { what, flags, bin }] of WAYS.entries()) {
-  const prefix = `${temporary.path}/prefix ${at}`;
+// One sequence for each of two cores. Both end before their directory is removed.
+const results = await Promise.allSettled([tryGlobalCommandsAndClient(), tryProjects()]);
+for (const result of results) if (result.status === "rejected") throw result.reason;
+
+async function tryGlobalCommandsAndClient(): Promise<void> {
+  const executable = await tryGlobally("a git URL, with install scripts", ["--allow-scripts=bun", url]);
+  await tryGlobally("a tarball, without install scripts", ["--ignore-scripts", tarball]);
+  match(await $`env PATH=/usr/bin:/bin RAFTKV_COMPILER=aot ${executable} version`.text(), /compiler aot/);
+  report("tested RAFTKV_COMPILER=aot");
+
+  await tryClient("bun");
+  const project = await tryClient("npm");
+  await using cluster = await startCluster({ executable });
+  const { endpoints } = cluster;
+  await tryInTools({ name: "raftkv-client", project, tarball: `${project}/raftkv-client.tgz`, endpoints });
+}
+
+async function tryProjects(): Promise<void> {
+  const project = await tryProject("npm", "a tarball", tarball);
+  await tryCommand("a tarball, in a project", `${project}/node_modules/.bin/raftkv`);
+  await tryInTools({ name: "raftkv", project, tarball, endpoints: null });
+  await tryProject("npm", "a git URL", url);
+  await tryProject("bun", "a tarball", tarball);
+  await tryProject("bun", "a git URL", url);
+}
+
+/** Resolves to the installed command. */
+async function tryGlobally(what: string, flags: readonly string[]): Promise<string> {
+  const prefix = `${temporary.path}/prefix for ${what}`;
   await $`mkdir ${prefix}`;
-  await $`npm install --prefix ${prefix} --no-audit --no-fund --loglevel=error ${flags}`.cwd(prefix).quiet();
-  const executable = `${prefix}/${bin}/raftkv`;
+  await $`npm install --global --prefix ${prefix} --no-audit --no-fund --loglevel=error ${flags}`
+    .cwd(prefix)
+    .quiet();
+  report(`installed ${what}`);
+  const executable = `${prefix}/bin/raftkv`;
+  await tryCommand(what, executable);
+  return executable;
+}
+
+async function tryCommand(what: string, executable: string): Promise<void> {
   // A new user has no Bun.
   const { stdout: version, stderr } = await $`env PATH=/usr/bin:/bin ${executable} version`.quiet();
   match(stderr.toString(), /^raftkv: compiling the executable/);
   match(version.toString(), /compiler jit/);
-  await tryCluster(executable, prefix);
-  process.stdout.write(`tested from ${what}: ${version}`);
+  const directory = `${temporary.path}/cluster from ${what}`;
+  await $`mkdir ${directory}`;
+  await tryCluster(executable, directory);
+  report(`tested the command from ${what}: ${version.toString().trim()}`);
 }
 
-const compiledAhead = $`env PATH=/usr/bin:/bin RAFTKV_COMPILER=aot ${`${temporary.path}/prefix 0/bin/raftkv`} version`;
-match(await compiledAhead.text(), /compiler aot/);
+/** Resolves to the directory of the project. */
+async function tryProject(installer: Installer, what: string, source: string): Promise<string> {
+  const project = `${temporary.path}/${installer} with ${what}`;
+  await install(project, [source], installer);
+  report(`installed ${what} into a project, with ${installer}`);
+  await tryImports(project);
+  report(`tested the imports from ${what}, installed by ${installer}`);
+  return project;
+}
 
-for (const installer of ["npm", "bun"] as const) {
-  for (const [what, source] of Object.entries({ "a tarball": tarball, "a git URL": url })) {
-    const project = `${temporary.path}/${installer} with ${what}`;
-    await install(project, [source], installer);
-    await tryImports(project);
-    process.stdout.write(`tested the imports from ${what}, installed by ${installer}\n`);
-  }
+/** Resolves to the directory of the project. */
+async function tryClient(installer: Installer): Promise<string> {
   const project = `${temporary.path}/${installer} with the client`;
   await installClient(project, installer);
   const megabytes = (Number.parseInt(await $`du -sk node_modules`.cwd(project).text()) * 1024) / 1e6;
-  process.stdout.write(`raftkv-client takes ${megabytes.toFixed(1)} MB, installed by ${installer}\n`);
+  report(`raftkv-client takes ${megabytes.toFixed(1)} MB, installed by ${installer}`);
   ok(megabytes <= MAX_CLIENT_MB, `the limit is ${MAX_CLIENT_MB} MB`);
   deepEqual(
     readdirSync(`${project}/node_modules`).filter((name) => name === "bun" || name === "@oven"),
     [],
   );
+  return project;
 }
 
-const tools = await installTools(`${temporary.path}/tools`);
-const client = `${temporary.path}/npm with the client`;
-await using cluster = await startCluster({ executable: `${temporary.path}/prefix 0/bin/raftkv` });
-for (const installed of [
-  { name: "raftkv", project: `${temporary.path}/npm with a tarball`, tarball, endpoints: null },
-  {
-    name: "raftkv-client",
-    project: client,
-    tarball: `${client}/raftkv-client.tgz`,
-    endpoints: cluster.endpoints,
-  },
-] as const) {
+async function tryInTools(installed: Installed): Promise<void> {
   await tryTools(installed, tools);
-  process.stdout.write(`tested ${installed.name} with publint, Are The Types Wrong, Jest, tsc and esbuild\n`);
+  report(`tested ${installed.name} with publint, Are The Types Wrong, Jest, tsc and esbuild`);
+}
+
+function report(text: string): void {
+  process.stdout.write(`${process.uptime().toFixed(0).padStart(4)} s  ${text}\n`);
 }
