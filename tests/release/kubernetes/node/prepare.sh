@@ -10,7 +10,7 @@ cd "$1"
 mkdir -p debs/partial tools
 apt-get update -qq || true # The lists may be current even if one source fails.
 apt-get install -qq --download-only --reinstall --no-install-recommends -o Dir::Cache::archives="$PWD/debs" -o Debug::NoLocking=1 \
-  containerd runc containernetworking-plugins buildah iptables conntrack catatonit debootstrap
+  containerd runc containernetworking-plugins buildah golang-github-containers-common iptables conntrack catatonit debootstrap
 for package in debs/*.deb; do dpkg -x "$package" tools; done
 for name in {iptables,ip6tables}{,-save,-restore}; do ln -sf xtables-nft-multi "tools/usr/sbin/$name"; done
 
