@@ -143,7 +143,7 @@ export function manualArchiveSteps(location: string, supervised: number | null):
 }
 
 /** Returns the member with which a cluster should go on after it has lost its majority; null if none has an entry. */
-export function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
+function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
   return (
     rankSurvivors(Array.from(candidates, (status) => ({ ...rankedFilesOf(status), status })))[0]?.status ??

@@ -9,7 +9,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P22",
     violates: "Ports stay open",
     what: "A new member closes its ports when it has its files, and opens them again.",
-    file: "src/server/start/new-server.ts",
+    file: "src/server/lifecycle/steps/new-server.ts",
     find: "newServer.openPorts ?? new OpenPorts(newServer.system)",
     replace: "new OpenPorts(newServer.system)",
     caughtBy: "opens it again",

@@ -100,12 +100,12 @@ export function isSilent({ kind }: Presence): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-export function namesOfSilent(members: readonly CountedMember[]): readonly string[] {
+function namesOfSilent(members: readonly CountedMember[]): readonly string[] {
   return members.filter(isSilent).map(({ name }) => name);
 }
 
 /** Returns the members that can be forced, the best one first. */
-export function survivorsAmong(members: readonly CountedMember[]): readonly (CountedMember & Holder)[] {
+function survivorsAmong(members: readonly CountedMember[]): readonly (CountedMember & Holder)[] {
   return rankSurvivors(holdersAmong(members).filter(({ isBlank }) => !isBlank));
 }
 

@@ -87,7 +87,7 @@ export function peers(...answers: readonly SurveyedPeer[]): Change {
   return surveyed({ peers: answers });
 }
 
-export function view(more: Partial<PlatformView>): Change {
+function view(more: Partial<PlatformView>): Change {
   return (facts) => surveyed({ view: { ...VIEW, ...facts.survey?.view, ...more } })(facts);
 }
 

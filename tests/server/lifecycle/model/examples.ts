@@ -41,7 +41,7 @@ export function addressOf(id: number): string {
   return `m${id}:1`;
 }
 
-export function ordinalOf(address: string): number | null {
+function ordinalOf(address: string): number | null {
   return /^m\d+:1$/.test(address) ? Number(address.slice(1, -2)) : null;
 }
 
