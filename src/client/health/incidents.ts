@@ -1,6 +1,6 @@
 /** What has happened to a member that works now (server/recording/incidents.ts). The texts follow the name of the member. */
-import type { ServerStatus } from "../../net/wire/wire.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+import type { ServerStatus } from "../../../proto/raft.ts";
 
 /** Fewer can be a power cut and a reboot. */
 const REPEATED_CRASHES = 3;
@@ -9,7 +9,7 @@ const STABLE_MS = 3_600_000;
 
 const LOSSY_STARTS: Readonly<Record<string, string>> = {
   replacedCluster:
-    "has replaced its former cluster within the last day, as ordered. Writes of that cluster may be missing.",
+    "has replaced its former cluster within the last day, at the request of an operator. Writes of that cluster may be missing.",
   restored: "has restored a backup within the last day. Writes after that backup are missing.",
   startedFromCopy:
     "has started from files that look like a copy within the last day. Any writes after the copy are missing, unless other members had them.",

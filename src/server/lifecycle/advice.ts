@@ -115,8 +115,9 @@ export function adviceText(advice: Advice, facts: Facts): string {
 }
 
 /** Returns a sentence; "" if there is no order, or it can act. */
-export function noEffectText({ order, objection }: Advice, { survey }: Facts): string {
-  if (survey?.view?.record?.replaced.includes(parseOrder(order)?.clusterId ?? "") === true)
+export function noEffectText({ order, objection }: Advice, { survey, local }: Facts): string {
+  const replaced = survey?.view?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
+  if (replaced.includes(parseOrder(order)?.clusterId ?? ""))
     return `The order ${order} has been carried out, and does not act again.`;
   return objection === "" ? "" : `The order ${order} has no effect: ${objection}.`;
 }
@@ -134,6 +135,11 @@ function remedyText(advice: Advice, facts: Facts): string {
       return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
+    case "chooseCluster":
+      return (
+        `${namesOf(remedy.others)} serve another cluster. If that is the right one, stop this member, move its files away, and start it again. ` +
+        "Otherwise stop all members of that cluster, move their files away, and start them again: this member then prints an order."
+      );
     case "scale":
       return `The wanted size leaves voters out. Run ${kubectl(intent.self, `scale statefulset ${setOf(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
     case "force": {
@@ -258,7 +264,11 @@ function howToSend(intent: AutomaticIntent, { archive = ["ARCHIVE"] }: PlatformV
 
 /** A pod cannot know how to call Helm for its installation, which may not even be a release. */
 function howToOrder(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
-  if (view === null) return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}`;
+  if (view === null) {
+    const leftOver =
+      order.kind === "force" && intent.origin.backupPath !== null ? " and without --restore" : "";
+    return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}${leftOver}`;
+  }
   return `run ${kubectl(intent.self, `annotate statefulset ${setOf(intent)}`, "--overwrite", `raftkv/recover=${orderText(order)}`)}`;
 }
 

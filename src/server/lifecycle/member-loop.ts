@@ -139,6 +139,7 @@ class MemberLoop {
   async #wait(step: WaitStep, facts: Facts): Promise<void> {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.obstacle === "listening" || step.obstacle === "searching";
+    this.#member.suppliesFiles = step.obstacle === "namedAsLost";
     await this.#answerAs(presenceWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);

@@ -18,6 +18,7 @@ import { WAITING_HOLDER } from "./facts/survey.ts";
 import type { Presence } from "./model/facts.ts";
 import { type Intent, heedsClaims } from "./model/intent.ts";
 import { type NewServer, serveWaiting } from "./steps/new-server.ts";
+import { readFileHandler } from "../../api/peer/member-files.ts";
 
 type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
@@ -28,6 +29,8 @@ export class StartingMember {
   /** The addresses under which a cluster may list the member. */
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
+  /** Release 0.5 finds the end of a waiting member's log only in its files. Its survivor must see that of a member which is named as lost. */
+  suppliesFiles = false;
   #id: MemberId;
   #process: ServerProcess | null = null;
   /** null: a step has the ports, or they are closed. */
@@ -80,10 +83,16 @@ export class StartingMember {
       ...further,
       ...this.callerHandlers(),
       Status: async () => this.#status(),
-      ReadFile: async ({ name }) => {
-        if (name !== WAITING_HOLDER || this.#presence?.kind !== "holder")
-          throw new RaftKvError("unavailable", `server ${this.#id} supplies no files`);
-        return { data: encodeTextRecord(JSON.stringify(this.#presence)) };
+      ReadFile: async (request, call) => {
+        const holder = this.#presence?.kind === "holder" ? this.#presence : null;
+        if (holder !== null && request.name === WAITING_HOLDER)
+          return { data: encodeTextRecord(JSON.stringify(holder)) };
+        const { fs, stateDirectory, id, authenticator } = this.server();
+        if (holder === null || !this.suppliesFiles)
+          throw new RaftKvError("unavailable", `server ${id} supplies no files`);
+        if (!authenticator.isFromServer(call))
+          throw new RaftKvError("permissionDenied", "only a member may read these files");
+        return readFileHandler(fs, serverFiles(stateDirectory, id), holder.clusterId)(request, call);
       },
     };
     await serveWaiting(this.server(), this.ports, handlers, () => this.#whyWaiting).catch(

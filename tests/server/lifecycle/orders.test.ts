@@ -5,6 +5,7 @@ import { orderText, parseOrder } from "../../../src/server/lifecycle/model/order
 import { snapshotIndexOf } from "../../../src/engine/storage/server-files.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import { takeBackup } from "../../../src/sim/lifecycle/disasters.ts";
+import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { Installation } from "../../../src/sim/resizing/installation.ts";
 import { advised } from "../../../src/sim/resizing/losses.ts";
@@ -33,6 +34,7 @@ function installed(
       await story(it, await clusterOf(it));
     },
     SETTINGS,
+    Math.max(3, size),
   );
 }
 
@@ -297,4 +299,49 @@ longTest.each(["log", "checkpoint"] as const)(
       await it.settle();
       expect(await clusterOf(it)).not.toBe(id);
     }),
+);
+
+longTest(
+  "B9: members that miss a fresh start advise no second cluster, and join when they get its order",
+  () =>
+    installed(
+      async (it, id) => {
+        const { site, set, clients } = it;
+        const late = set.pods.slice(3);
+        for (const pod of late) pod.kill();
+        for (const pod of set.pods.slice(0, 3)) {
+          set.orders.set(pod, `${id}:empty`);
+          set.replaceVolume(pod, new Volume());
+        }
+        await site.sleep(2500);
+        site.ledger.acknowledged = [];
+        clients.expectsNewCluster = true;
+        await site.require("the founders serve", () => clients.put(site.machines[0]));
+        for (const pod of late) pod.start();
+        await site.sleep(30_000);
+        expect(set.log.filter((line) => line.includes(":force:"))).toEqual([]);
+        await advised(it, /m3: .*(m0, m1, m2 serve another cluster)/);
+        await restartWith(it, `${id}:empty`);
+        await it.settle();
+      },
+      false,
+      5,
+    ),
+);
+
+longTest("B9: a member that the survivor has released from an order releases the other one", () =>
+  installed(async (it, id) => {
+    const { site, set, clients } = it;
+    const [survivor, first, second] = set.pods as [Machine, Machine, Machine];
+    for (const pod of set.pods) pod.kill();
+    set.platform.order = `${id}:force:m0:m1+m2`;
+    first.start();
+    await advised(it, /m1: .*(names this member as lost)/);
+    survivor.start();
+    await site.require("two members serve", () => clients.put(first));
+    survivor.kill();
+    second.start();
+    await site.require("the other two serve", () => clients.put(second));
+    expect((await site.statusOf(second))?.clusterId).toBe(id);
+  }, false),
 );

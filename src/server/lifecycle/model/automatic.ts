@@ -204,7 +204,14 @@ function asLostMember(scene: Scene, order: ForceOrder): Step {
   );
 }
 
-function hasSurvivorGoneOn({ members, clusters, clusterId }: Scene, order: ForceOrder): boolean {
+function hasSurvivorGoneOn({ members, clusters, clusterId, given }: Scene, order: ForceOrder): boolean {
+  // A member that is named as lost makes the order void only when it has been released.
+  if (
+    holdersAmong(members).some(
+      ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),
+    )
+  )
+    return true;
   const survivor = members.find(({ name }) => name === order.survivor);
   // A survivor that only has a leader can still get the order later, when that leader is out of reach.
   if (survivor?.kind === "holder" && survivor.forceState === null)

@@ -29,6 +29,8 @@ export interface Scene extends Facts {
   /** Sorted by name. */
   readonly members: readonly CountedMember[];
   readonly self: CountedMember;
+  /** Without a platform, the members whose addresses another cluster with a leader has, as after a restore that this member has missed. */
+  readonly inOtherCluster: readonly CountedMember[];
   /** The order as it was given; "": none. */
   readonly given: string;
   /** null: none is given, or it cannot act on this cluster. */
@@ -65,7 +67,12 @@ export function sceneOf(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
   );
-  return { ...base, clusterId, members, self, order, whyInvalid, refused };
+  const others = clusters.filter((other) => other.clusterId !== clusterId && other.leader !== null);
+  const taken = intent.platform === null ? others.flatMap((other) => other.members) : [];
+  const inOtherCluster = members.filter(
+    ({ kind, address }) => kind === "stranger" && taken.some((member) => member.address === address),
+  );
+  return { ...base, clusterId, members, self, inOtherCluster, order, whyInvalid, refused };
 }
 
 type Base = Pick<Scene, "intent" | "local" | "survey" | "recalled" | "clusters">;
@@ -83,7 +90,7 @@ function meantCluster({ intent, local, clusters, recalled }: Base, order: Order 
 function whyInvalidOf(order: Order | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
-    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now`;
+    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now. Remove it`;
   return isRefused(order, refused) ? VOID : "";
 }
 

@@ -98,6 +98,8 @@ export type Remedy =
   | Order
   | { readonly kind: "scale"; readonly size: number }
   | { readonly kind: "removeOrder" }
+  /** These members serve another cluster, and only the operator knows which one has the right data. */
+  | { readonly kind: "chooseCluster"; readonly others: readonly CountedMember[] }
   /** The order is right, and this member has to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };
 

@@ -18,12 +18,17 @@ export interface Objection {
 }
 
 /** Returns null if the order may act. Only without a platform does a restore or a fresh start set the files of a minority aside. */
-export function objectionToOrder(order: Order, { members, intent, self }: Scene): Objection | null {
+export function objectionToOrder(
+  order: Order,
+  { members, intent, self, inOtherCluster }: Scene,
+): Objection | null {
   const holders = survivorsAmong(members);
   if (holders.some((holder) => hasOutlived(holder, order))) return { kind: "goesOn", why: VOID };
   if (canGoOn(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
-  const lost = order.kind === "force" ? order.lost : [];
+  if (order.kind === "force" && inOtherCluster.length > 0)
+    return { kind: "betterData", why: "it would make a second cluster" };
+  const lost = order.kind === "force" ? order.lost : inOtherCluster.map(({ name }) => name);
   const unknown = namesOfSilent(members.filter((member) => member !== self)).filter(
     (name) => !lost.includes(name),
   );
@@ -55,6 +60,10 @@ export function adviceFor(scene: Scene): Advice {
   const { order, members, clusterId, given } = scene;
   const objection = order && objectionToOrder(order, scene);
   const advice = { clusterId, order: given, members, mayServeElsewhere: mayServeElsewhere(members) };
+  if (scene.inOtherCluster.length > 0 && !canGoOn(members)) {
+    const remedy = { kind: "chooseCluster", others: scene.inOtherCluster } as const;
+    return { ...advice, objection: objection?.why ?? scene.whyInvalid, remedy };
+  }
   const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
   // The survivor starts again to carry its order out, and does not answer meanwhile.
   const isRestarting =

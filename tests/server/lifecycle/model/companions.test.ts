@@ -154,7 +154,7 @@ test.each<[string, Change[], Partial<Advice>]>([
   [
     "a past order",
     [serving({ leaderId: 0 }), order("z:empty")],
-    { objection: "the cluster is a now", mayServeElsewhere: false },
+    { objection: "the cluster is a now. Remove it", mayServeElsewhere: false },
   ],
   [
     "an order without a cluster",

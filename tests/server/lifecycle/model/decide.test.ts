@@ -302,7 +302,7 @@ table("B9: advice", AUTOMATIC, [
   ],
   [
     "broken files beside a stray cluster",
-    "wait cannotRun -> a@2:force:m0:m1+m2",
+    "wait cannotRun -> chooseCluster",
     [log(), BROKEN, peers(leader(1, RIVAL))],
   ],
   ["a short repair", "serve", [REPAIRING, EARLY]],

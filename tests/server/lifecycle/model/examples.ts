@@ -110,5 +110,5 @@ function remedyText(remedy: Remedy | null | undefined): string {
   if (!remedy) return "";
   if (remedy.kind === "scale") return ` -> scale ${remedy.size}`;
   if (remedy.kind === "awaitMember") return ` -> await ${remedy.name}`;
-  return ` -> ${remedy.kind === "removeOrder" ? remedy.kind : orderText(remedy)}`;
+  return ` -> ${"clusterId" in remedy ? orderText(remedy) : remedy.kind}`;
 }
