@@ -174,7 +174,7 @@ test("a learner is healthy but not ready, and a member that cannot read is neith
 onlyRaftKv.longTest("a value counts as traffic of clients and of servers", async () => {
   const { id } = await cluster.leader();
   const client = cluster.client(id);
-  // A starting member holds calls, and counts their bytes only from when it serves them.
+  // A starting member has none of these metrics yet.
   await client.call("KV/Range", { key: bytes("large") });
   const value = Buffer.alloc(500_000);
   await client.call("KV/Put", { key: bytes("large"), value });

@@ -179,6 +179,8 @@ export class ServerCall implements StreamListener {
   countIn(traffic: Traffic, messages: MessageCounts): void {
     this.#stream.messages = messages;
     this.#stream.traffic = traffic;
+    // A call that was held has received its request already.
+    traffic.receivedBytes += this.record.receivedBytes;
   }
 
   /** Announces work for this call: `end` or `fail` must follow. */

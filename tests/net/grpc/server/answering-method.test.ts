@@ -4,7 +4,7 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { answering, type ServeMessage } from "../../../../src/net/grpc/server/answering-method.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { newClient, closeAll, startServer } from "../serving.ts";
+import { call, newClient, closeAll, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
 
 const PATH = "/test.Service/Answer";
@@ -50,4 +50,18 @@ test("a stream without messages succeeds", async () => {
 test("an error ends the stream with its status", async () => {
   const answers = answersTo(["a"], () => Promise.reject(new GrpcError(STATUS.notFound, "no such thing")));
   await expect(answers).rejects.toMatchObject({ status: STATUS.notFound });
+});
+
+test("a call that is counted late, as after it was held, brings the bytes that it has received", async () => {
+  const traffic = { sentBytes: 0, receivedBytes: 0 };
+  const countingLate = answering(
+    (served) => async (request) => {
+      served.countIn(traffic, { sent: 0, received: 0 });
+      return request;
+    },
+    new TurnQueue(),
+  );
+  const { port } = await startServer({ [PATH]: countingLate });
+  await call(newClient(port), PATH, "abc");
+  expect(traffic).toEqual({ sentBytes: 8, receivedBytes: 8 });
 });
