@@ -55,7 +55,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "lost-members-serve",
-    seed: 1,
+    seed: 2,
     rule: "B9",
     violates: "One cluster",
     what: "Members serve from their files although their order names them as lost.",
