@@ -1,10 +1,11 @@
 import { readFragment } from "../../engine/storage/rebuild/log-fragment.ts";
-import { END_MARK } from "../../engine/storage/server-files.ts";
 import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
 import { Obligations } from "./obligations.ts";
 
 const OWN_LOG = /^server_\d+\/log-/;
+/** A directory that is set aside may have a mark, too. */
+const OWN_MARK = /^server_\d+\/synced-end$/;
 
 export interface VolumeFile {
   /** From the top of the volume. */
@@ -48,9 +49,9 @@ export class Volume {
   }
 
   /** Must be called after a fault has changed the file. */
-  noteDamage({ name, path }: VolumeFile): void {
+  noteDamage({ path }: VolumeFile): void {
     this.obligations.isLogDamaged ||= OWN_LOG.test(path);
-    this.obligations.isMarkDamaged ||= name === END_MARK;
+    this.obligations.isMarkDamaged ||= OWN_MARK.test(path);
     this.#waiveHiddenLoss();
   }
 
@@ -63,7 +64,7 @@ export class Volume {
   /** After a power cut, damage that leaves the marked entry readable looks like a torn write. */
   #waiveHiddenLoss(): void {
     if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
-    const mark = this.files().find(({ name }) => name === END_MARK);
+    const mark = this.files().find(({ path }) => OWN_MARK.test(path));
     const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");
     const fragments = this.logFiles().map(({ name, file }) => readFragment(name, Buffer.from(file.read())));
     if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.obligations.waiveLog();
