@@ -55,7 +55,7 @@ export function incidentWarnings(server: ServerStatus, flags: CallFlags): readon
       `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${saveOldFiles(server, path)}, ` +
         `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`,
     ]);
-  const relation = hasRival ? "has replaced the same former cluster" : "lists a member at its address";
+  const relation = hasRival ? "shares a former history with it" : "lists a member at its address";
   if (claimedBy)
     warnings.push([
       "otherCluster",

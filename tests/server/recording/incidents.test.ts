@@ -17,7 +17,7 @@ test("a rival is reported with all its addresses, and not as a claim", () => {
   const { incidents, status } = member(() => 0);
   incidents.foundRival("b", [{ address: "x:1" }, { address: "y:1" }]);
   expect(incidentWarnings(status(), NO_FLAGS)).toEqual([
-    ["otherCluster", expect.stringMatching(/cluster b has replaced the same former cluster.*x:1,y:1/)],
+    ["otherCluster", expect.stringMatching(/cluster b shares a former history with it.*x:1,y:1/)],
   ]);
 });
 

@@ -60,14 +60,30 @@ export function serveUnlessSecond(
   if (local.condition === "forked") return { kind: "refuse", why: "forked" };
   if (local.condition === "claimed") return { kind: "refuse", why: "claimed" };
   const log = ownLog(local);
-  const rivals = survey?.view ? [] : rivalsOf(local, survey?.peers ?? []);
+  const peers = survey?.view ? [] : (survey?.peers ?? []);
+  const rivals = rivalsOf(local, peers);
   if (log?.members.length === 1) {
     if (local.yieldsToClaims && heedsClaims(intent) && recalled.claimedAs !== null)
       return { kind: "fence", why: "claimed", address: recalled.claimedAs };
     const ahead = rivals.find((rival) => isAhead(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };
   }
-  return { kind: "serve", advice, rival: rivals[0] ?? null };
+  return { kind: "serve", advice, rival: rivals[0] ?? unawareFormer(local, peers) ?? null };
+}
+
+/** Returns a running member of a former cluster that does not list this member, and so does not learn from it that it is replaced. */
+function unawareFormer(local: OwnFiles, peers: readonly SurveyedPeer[]): Holder | undefined {
+  const log = ownLog(local);
+  const own = log?.members.find(({ id }) => id === log.id);
+  return (
+    own &&
+    holdersAmong(peers).find(
+      ({ clusterId, leaderId, members }) =>
+        leaderId !== null &&
+        local.formerClusters.includes(clusterId) &&
+        members.every(({ address }) => address !== own.address),
+    )
+  );
 }
 
 /** Returns the running members of other clusters that were forced from the same one, out of this member's reach (B10). */

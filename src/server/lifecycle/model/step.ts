@@ -52,7 +52,7 @@ export interface RefuseStep {
 export interface ServeStep {
   readonly kind: "serve";
   readonly advice: Advice | null;
-  /** A member of a second cluster that has replaced the same one as this cluster. */
+  /** A member of a second cluster that has replaced the same one as this cluster, or of a former cluster that goes on. */
   readonly rival: Holder | null;
 }
 

@@ -93,8 +93,13 @@ table("manual", MANUAL, [
     [FORCED, peers(leader(1, { ...RIVAL, formerClusters: ["z", "y"] }))],
   ],
   [
-    "its own former cluster",
+    "its own former cluster, which will find it",
     "serve",
+    [FORCED, files({ formerClusters: ["z", "b"] }), peers(leader(1, { ...RIVAL, members: voters(0, 1, 2) }))],
+  ],
+  [
+    "its own former cluster, which does not list it",
+    "serve beside b",
     [FORCED, files({ formerClusters: ["z", "b"] }), peers(leader(1, RIVAL))],
   ],
   ["a longer rival", "fence rival", [FORCED, peers(leader(1, { ...RIVAL, ...LONGER }))]],
