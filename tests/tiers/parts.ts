@@ -230,9 +230,15 @@ const SEARCHES: readonly Part[] = [
   { name: "search/five", minutes: 2, command: `${SEARCH} --members 5 --faults 1 --at-rest` },
   {
     name: "search/five-disks",
-    minutes: 10,
+    minutes: 2,
     command: `${SEARCH} --members 5 --faults 3 --kinds lostDisk --at-rest`,
   },
+  {
+    name: "search/five-careful",
+    minutes: 5,
+    command: `${SEARCH} --members 5 --faults 3 --careful manual rejoinsIfListed automatic platform`,
+  },
+  { name: "search/two", minutes: 1, command: `${SEARCH} --faults 2 force platform` },
   { name: "search/three", minutes: 20, command: `${SEARCH} --faults 3 --at-rest` },
 ];
 

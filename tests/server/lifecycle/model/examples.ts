@@ -37,8 +37,11 @@ function neverCalled(): never {
   throw new Error("the model is pure");
 }
 
+/** The search spends much of its time on these strings, unless they are built once. */
+const peerNames: PeerName[] = [];
+
 export function addressOf(id: number): string {
-  return `m${id}:1`;
+  return peerName(id).address;
 }
 
 function ordinalOf(address: string): number | null {
@@ -46,7 +49,7 @@ function ordinalOf(address: string): number | null {
 }
 
 export function peerName(id: number): PeerName {
-  return { name: `m${id}`, address: addressOf(id), url: "" };
+  return (peerNames[id] ??= { name: `m${id}`, address: `m${id}:1`, url: "" });
 }
 
 export function voters(...ids: readonly number[]): Configuration {

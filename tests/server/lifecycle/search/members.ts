@@ -20,7 +20,8 @@ export function* stepsOf(
   let longer: Decision | null = null;
   for (const waitedMs of waitsMs) {
     const decision = nextDecision(world, id, waitedMs);
-    const hasSameEffect = decision.step.kind === longer?.step.kind && decision.facts.local.kind === "files";
+    const hasSameEffect =
+      decision.step.kind === longer?.step.kind && machineOf(world, id).disk.files !== null;
     if (hasSameEffect) continue;
     longer = decision;
     const [next, ...interrupted] = takeStep(world, id, decision);
@@ -47,6 +48,7 @@ function nextDecision(world: World, id: number, waitedMs: number): Decision {
 
 function isUnchanged(world: World, next: World): boolean {
   return (
-    world.outside === next.outside && world.machines.every((machine, at) => machine === next.machines[at])
+    world === next ||
+    (world.outside === next.outside && world.machines.every((machine, at) => machine === next.machines[at]))
   );
 }

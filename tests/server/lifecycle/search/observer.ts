@@ -13,78 +13,135 @@ import {
   type Survey,
   type SurveyedPeer,
   bareHolder,
+  holdersAmong,
   isLeading,
   isOnlyVoter,
   ownLog,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { type Intent, RESUME_ONLY, heedsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
-import { UNTOLD } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { UNTOLD, presenceWhileWaiting } from "../../../../src/server/lifecycle/model/own-presence.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { LEADERLESS_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
 import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";
 import { leaderIdOf, lists, mayVote, termOf } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
-import {
-  type Files,
-  type Machine,
-  type World,
-  idsOf,
-  machineOf,
-  numberOf,
-  reaches,
-  shared,
-} from "./world.ts";
+import { TupleMap, memoized, numberOf, perSearch, shared } from "./sharing.ts";
+import { type Files, type Machine, type World, idsOf, machineOf, reaches } from "./world.ts";
 
 export const LONG_MS = 60_000;
 /** States have no clocks. At each step, a member may have waited for any of these times. */
 export const WAITS_MS = [LONG_MS, LEADERLESS_MS, 0];
 
-const MAX_DECISIONS = 200_000;
 const SILENT: Presence = { kind: "silent" };
 
+/** A step, and what its effect and the rules need of the facts. To keep all facts would take most of the memory. */
 export interface Decision {
   readonly step: Step;
-  readonly facts: Facts;
+  readonly waitedMs: number;
+  readonly heedsClaims: boolean;
+  /** What the member answers and recalls, if it waits or the step fails. */
+  readonly answer: Presence;
+  readonly recalled: Recalled;
+  /** The addresses at which the survey has found files, if the member gives up its own. */
+  readonly contacts: readonly string[];
+  /** Whether the survey shows that the member's cluster is replaced. */
+  readonly seesReplacement: boolean;
 }
 
-const decisions = new Map<string, Decision>();
-const answers = new Map<Machine, Presence>();
-
-export function forgetDecisions(): void {
-  decisions.clear();
-  answers.clear();
+/** What can be seen of a machine. The contents of its log and its lost disk cannot. */
+interface Appearance {
+  readonly answer: Presence;
+  readonly toItself: number;
+  readonly toOthers: number;
 }
+
+const NOBODY: readonly string[] = [];
+const decisions = perSearch(new TupleMap<Decision[]>());
+const appearances = perSearch(new Map<Machine, Appearance>());
 
 /** Returns the next step of a member, which is neither "survey" nor "examine". */
 export function decisionOf(world: World, id: number, waitedMs: number = LONG_MS): Decision {
   const own = machineOf(world, id);
-  const { view, withoutApi } = world.outside;
-  let key = `${waitedMs} ${id} ${numberOf(own.flags)} ${numberOf(own.disk)} ${numberOf(own.process)} ${view && !withoutApi.includes(id) && numberOf(view)}`;
-  const isFollower = (leaderIdOf(own) ?? id) !== id;
-  for (const other of isFollower ? [] : world.machines) {
-    const answer = answerOf(world, id, other);
-    key += answer === SILENT ? " -" : ` ${numberOf(answer)}${other.process.kind === "serving" ? "s" : ""}`;
+  const sight = sightOf(world, own);
+  const byWait = decisions.get(sight) ?? decisions.add(sight, []);
+  return (byWait[WAITS_MS.indexOf(waitedMs)] ??= decideAnew(world, own, waitedMs));
+}
+
+/** Identifies all that `decideAnew` reads of a state. */
+function sightOf(world: World, own: Machine): readonly number[] {
+  const { scenario, machines, outside } = world;
+  const view = outside.withoutApi.includes(own.id) ? null : outside.view;
+  const sight = [appearanceOf(own).toItself, isManual(scenario) ? machines.length : numberOf(view)];
+  const isFollower = (leaderIdOf(own) ?? own.id) !== own.id;
+  if (isFollower) return sight;
+  for (const other of machines)
+    if (other !== own && answerOf(world, own.id, other).kind !== "silent")
+      sight.push(appearanceOf(other).toOthers);
+  return sight;
+}
+
+function appearanceOf(machine: Machine): Appearance {
+  let appearance = appearances.get(machine);
+  if (appearance === undefined) {
+    const { id, flags, process } = machine;
+    const answer = shared(presenceOf(machine));
+    appearance = {
+      answer,
+      toItself: numberOf([
+        id,
+        flags,
+        localOf(machine, true),
+        knowsLog(machine),
+        recalledBy(machine),
+        process.kind === "forcing",
+      ]),
+      toOthers: numberOf([id, answer, process.kind === "serving"]),
+    };
+    appearances.set(machine, appearance);
   }
-  let decision = decisions.get(key);
-  if (decision === undefined) {
-    if (decisions.size === MAX_DECISIONS) decisions.clear();
-    decision = decideAnew(world, own, waitedMs);
-    decisions.set(key, decision);
-  }
-  return decision;
+  return appearance;
+}
+
+function presenceOf({ process, disk: { files, refusedOrder } }: Machine): Presence {
+  if (process.kind === "serving" && files) return { ...holderOf(files, process.leaderId), refusedOrder };
+  return "answer" in process ? process.answer : SILENT;
+}
+
+function knowsLog({ process }: Machine): boolean {
+  return process.kind === "serving" || ("answer" in process && process.answer.kind === "holder");
+}
+
+function recalledBy({ process }: Machine): Recalled {
+  return "recalled" in process ? process.recalled : NOTHING_RECALLED;
+}
+
+function decisionFrom(step: Step, facts: Facts): Decision {
+  const { intent, local, survey, waitedMs } = facts;
+  const holders = holdersAmong(survey?.peers ?? []);
+  const replaced = [
+    survey?.view?.record?.replaced ?? [],
+    ...holders.map(({ formerClusters }) => formerClusters),
+  ];
+  const serves = step.kind === "serve";
+  return {
+    step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
+    waitedMs,
+    heedsClaims: heedsClaims(intent),
+    answer: serves ? SILENT : shared(presenceWhileWaiting(facts, step.kind === "wait" ? step : null)),
+    recalled: serves ? NOTHING_RECALLED : shared(facts.recalled),
+    contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
+    seesReplacement: local.kind === "files" && replaced.some((ids) => ids.includes(local.clusterId)),
+  };
 }
 
 function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   const { process } = own;
   const intent = intentOf(world, own);
-  let recalled = "recalled" in process ? process.recalled : NOTHING_RECALLED;
+  let recalled = recalledBy(own);
   const [claimant] =
     waitedMs > 0 && own.disk.files === null && heedsClaims(intent) ? callersOf(world, own.id) : [];
   if (claimant) recalled = recallClaim(recalled, { ...holderOf(claimant, null), id: own.id });
-  let local = localOf(
-    own,
-    process.kind === "serving" || ("answer" in process && process.answer.kind === "holder"),
-  );
+  let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";
   for (;;) {
     const survey = asks ? surveyOf(world, own.id, intent, local, recalled) : null;
@@ -104,7 +161,10 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
     else if (step.kind === "examine") local = localOf(own, true);
     else if (opensAlone && local.kind === "files" && local.phase === "closed")
       local = localOf(own, true, "opened");
-    else return { step, facts };
+    // A force that has been announced goes on whatever the step is, and may fail.
+    else if (process.kind === "forcing")
+      return { ...decisionFrom({ kind: "force", isCopy: false }, facts), step };
+    else return decisionFrom(step, facts);
   }
 }
 
@@ -129,34 +189,32 @@ function intentOf({ scenario }: World, { id, flags }: Machine): Intent {
   };
 }
 
-function localOf(
-  own: Machine,
-  hasReadLog: boolean,
-  phase: "closed" | "opened" = "closed",
-): NoFiles | OwnFiles {
-  const { files, earlier, refusedOrder, lastForce } = own.disk;
-  if (files === null) return { kind: "empty", earlier, refusedOrder };
-  return {
-    ...files.mark,
-    kind: "files",
-    refusedOrder,
-    lastForce,
-    condition: files.condition,
-    listed: membersOf(files).map(({ address }) => address),
-    formerClusters: files.formerClusters,
-    yieldsToClaims: false,
-    log: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
-    phase: own.process.kind === "serving" ? "serving" : phase,
-  };
-}
+const localOf = memoized(
+  (own: Machine, hasReadLog: boolean, phase: "closed" | "opened" = "closed"): NoFiles | OwnFiles => {
+    const { files, earlier, refusedOrder, lastForce } = own.disk;
+    if (files === null) return { kind: "empty", earlier, refusedOrder };
+    return {
+      ...files.mark,
+      kind: "files",
+      refusedOrder,
+      lastForce,
+      condition: files.condition,
+      listed: membersOf(files).map(({ address }) => address),
+      formerClusters: files.formerClusters,
+      yieldsToClaims: false,
+      log: hasReadLog ? holderOf(files, leaderIdOf(own)) : "unread",
+      phase: own.process.kind === "serving" ? "serving" : phase,
+    };
+  },
+);
 
 function membersOf({ voters, learners }: Files): Configuration {
   return [...voters, ...learners].map((id) => ({ id, address: addressOf(id), voter: voters.includes(id) }));
 }
 
-export function holderOf(files: Files, leaderId: number | null): Holder {
+export const holderOf = memoized((files: Files, leaderId: number | null): Holder => {
   const { mark, log, learners, configurationIndex, formerClusters } = files;
-  return {
+  return shared({
     ...bareHolder(mark.clusterId, { index: log.length, term: termOf(log) }),
     id: mark.id,
     leaderId,
@@ -166,22 +224,13 @@ export function holderOf(files: Files, leaderId: number | null): Holder {
     unstarted: learners,
     formerClusters,
     isBlank: log.length === 0,
-  };
-}
+  });
+});
 
 export function answerOf(world: World, asker: number, machine: Machine): Presence {
-  const { process, disk } = machine;
-  if (process.kind === "down" || !reaches(world, asker, machine.id)) return SILENT;
-  let answer = answers.get(machine);
-  if (answer === undefined) {
-    const status = disk.files && {
-      ...holderOf(disk.files, leaderIdOf(machine)),
-      refusedOrder: disk.refusedOrder,
-    };
-    answer = shared(process.kind === "serving" ? (status ?? SILENT) : process.answer);
-    answers.set(machine, answer);
-  }
-  return answer;
+  return machine.process.kind === "down" || !reaches(world, asker, machine.id)
+    ? SILENT
+    : appearanceOf(machine).answer;
 }
 
 /** A follower asks no member, and a leader asks only for statuses (serving-loop.ts). */

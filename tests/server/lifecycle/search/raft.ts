@@ -1,5 +1,6 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
 import { MIN_VOTERS } from "../../../../src/client/health/advice.ts";
+import { memoized, shared } from "./sharing.ts";
 import {
   type Entry,
   type Files,
@@ -9,10 +10,10 @@ import {
   atEach,
   clusterOf,
   filesAt,
-  idsOf,
+  idsWhere,
   machineOf,
   reaches,
-  shared,
+  replacing,
   withFiles,
   withMachine,
   withView,
@@ -35,7 +36,7 @@ export function leaderIdOf({ process }: Machine): number | null {
 }
 
 export function leadersOf({ machines }: World): readonly number[] {
-  return idsOf(machines.filter((machine) => leaderIdOf(machine) === machine.id));
+  return idsWhere(machines, (machine) => leaderIdOf(machine) === machine.id);
 }
 
 export function lists({ voters, learners }: Files, id: number): boolean {
@@ -51,29 +52,29 @@ export function isMajority({ voters }: Files, ids: readonly number[]): boolean {
 }
 
 /** Returns whether `log` shows that the member has rejoined with other files (P18). */
-export function isRetiredBy(log: readonly Entry[], files: Files): boolean {
+export const isRetiredBy = memoized((log: readonly Entry[], files: Files): boolean => {
   const rejoin = `rejoin ${files.mark.id}`;
   return (
     files.log.length > 0 && log.some(([, content], at) => content === rejoin && files.log[at]?.[1] !== rejoin)
   );
-}
+});
 
 /** Returns the serving members of the same cluster that member `id` reaches, and itself. */
 function groupOf(world: World, id: number): readonly number[] {
   const { clusterId } = filesAt(world, id).mark;
-  return servingIn(world).filter(
-    (other) => reaches(world, id, other) && filesAt(world, other).mark.clusterId === clusterId,
+  return idsWhere(
+    world.machines,
+    ({ id: other, process, disk }) =>
+      process.kind === "serving" && reaches(world, id, other) && disk.files?.mark.clusterId === clusterId,
   );
 }
 
 function servingIn({ machines }: World): readonly number[] {
-  return idsOf(machines.filter(({ process }) => process.kind === "serving"));
+  return idsWhere(machines, ({ process }) => process.kind === "serving");
 }
 
 function followersOf(world: World, leader: number): readonly number[] {
-  return idsOf(
-    world.machines.filter((each) => leaderIdOf(each) === leader && reaches(world, leader, each.id)),
-  );
+  return idsWhere(world.machines, (each) => leaderIdOf(each) === leader && reaches(world, leader, each.id));
 }
 
 export function* elections(world: World): Generator<Transition> {
@@ -136,23 +137,31 @@ export function reconfigure(
 }
 
 function commit(world: World, leader: number, entry: Entry): World {
-  const files = { ...filesAt(world, leader), log: [...filesAt(world, leader).log, entry] };
-  const cluster = clusterOf(world, files);
-  const clusters = shared(
-    world.clusters.map((each) => (each === cluster ? { ...each, committed: files.log } : each)),
+  const files = appended(filesAt(world, leader), entry);
+  return replicate(
+    { ...world, clusters: withCommitted(world.clusters, files) },
+    files,
+    groupOf(world, leader),
   );
-  return replicate({ ...world, clusters }, files, groupOf(world, leader));
 }
 
+const appended = memoized((files: Files, entry: Entry) => shared({ ...files, log: [...files.log, entry] }));
+
+const withCommitted = memoized((clusters: World["clusters"], { mark, log }: Files) =>
+  shared(clusters.map((each) => (each.clusterId === mark.clusterId ? { ...each, committed: log } : each))),
+);
+
+const following = memoized((machine: Machine, files: Files): Machine =>
+  shared({
+    ...machine,
+    disk: { ...machine.disk, files: { ...files, mark: { ...files.mark, id: machine.id } } },
+    process: { kind: "serving", leaderId: files.mark.id },
+  }),
+);
+
 function replicate(world: World, files: Files, ids: readonly number[]): World {
-  return atEach(
-    world,
-    ids.filter((id) => lists(files, id)),
-    (next, id) =>
-      withMachine(next, id, {
-        disk: { ...machineOf(next, id).disk, files: { ...files, mark: { ...files.mark, id } } },
-        process: { kind: "serving", leaderId: files.mark.id },
-      }),
+  return atEach(world, ids, (next, id) =>
+    lists(files, id) ? replacing(next, following(machineOf(next, id), files)) : next,
   );
 }
 

@@ -4,9 +4,11 @@ import { stepsOf } from "./members.ts";
 import { LONG_MS } from "./observer.ts";
 import { commandsAt } from "./operator.ts";
 import { elections, leaderIdOf, leadersOf, settled } from "./raft.ts";
+import { withoutFurtherFaults, withoutStoppedMachines } from "./reductions.ts";
 import { Violation, checkMajorityServes, checkTransition, hasWritesOf } from "./rules.ts";
 import { isManual } from "./scenarios.ts";
 import { isSplitReported } from "./splits.ts";
+import { TupleMap } from "./sharing.ts";
 import { type Entry, type Transition, type World, filesAt, idsOf, keyOf } from "./world.ts";
 
 const MAX_EVENTS = 120;
@@ -20,27 +22,31 @@ interface Attempt {
 }
 
 export class RecoveryCheck {
-  readonly #recovered = new Set<string>();
+  readonly #recovered = new TupleMap<true>();
 
   /** Throws Violation. Does nothing if a running member has a step left. */
   check(world: World): void {
     const running = idsOf(world.machines.filter(({ process }) => process.kind !== "down"));
     if (nextEvent(world, running, 0) !== null) return;
     checkMajorityServes(world);
+    const calm = withoutFurtherFaults(world);
     const attempt = { ids: idsOf(world.machines), promised: [], events: 0 };
-    this.#follow(world, ["from here on, all machines run and reach each other", healing(world)[1]], attempt);
+    this.#follow(world, ["from here on, all machines run and reach each other", healing(calm)[1]], attempt);
     if (isConnected(world) && !isManual(world.scenario) && running.length < world.machines.length)
-      this.#follow(world, ["the machines that are down never return", world], { ...attempt, ids: running });
+      this.#follow(world, ["the machines that are down never return", withoutStoppedMachines(calm)], {
+        ...attempt,
+        ids: running,
+      });
   }
 
   #follow(before: World, [event, next]: Transition, attempt: Attempt): void {
     try {
       const world = settled(next);
       checkTransition(before, world);
-      const key = `${keyOf(world)} ${attempt.ids.join()} ${attempt.promised.join()}`;
-      if (this.#recovered.has(key)) return;
+      const key = keyOf(world, [attempt.ids, attempt.promised]);
+      if (this.#recovered.get(key)) return;
       this.#recover(world, { ...attempt, events: attempt.events + 1 });
-      this.#recovered.add(key);
+      this.#recovered.add(key, true);
     } catch (error) {
       if (error instanceof Violation) error.events.unshift(event);
       throw error;

@@ -1,11 +1,10 @@
 /** The rules of model/decide.ts, judged by what is true in the state. recovery.ts has the rest of rule 7. */
-import { holdersAmong } from "../../../../src/server/lifecycle/model/facts.ts";
-import { heedsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
 import { parseOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import { type Decision, LONG_MS, answerOf, callersOf } from "./observer.ts";
 import { idNamed, printedOrder } from "./operator.ts";
 import { isMajority, isRetiredBy, leaderIdOf, leadersOf, mayVote, writesIn } from "./raft.ts";
 import { isUnpreventable } from "./splits.ts";
+import { memoized } from "./sharing.ts";
 import {
   type Entry,
   type Machine,
@@ -26,10 +25,12 @@ export class Violation extends Error {
   }
 }
 
-export function hasWritesOf(log: readonly Entry[], other: readonly Entry[]): boolean {
+const parsedOrder = memoized((text: string) => ({ order: parseOrder(text) }));
+
+export const hasWritesOf = memoized((log: readonly Entry[], other: readonly Entry[]): boolean => {
   const present = writesIn(log);
   return writesIn(other).every((write) => present.includes(write));
-}
+});
 
 export function checkDecision(world: World, id: number, decision: Decision): void {
   const { kind } = decision.step;
@@ -43,7 +44,7 @@ function givenOrder({ outside }: World, { id, flags }: Machine): string {
 }
 
 function isNamedAsLost(world: World, machine: Machine): boolean {
-  const order = parseOrder(givenOrder(world, machine));
+  const { order } = parsedOrder(givenOrder(world, machine));
   return (
     order?.kind === "force" &&
     order.clusterId === machine.disk.files?.mark.clusterId &&
@@ -51,40 +52,34 @@ function isNamedAsLost(world: World, machine: Machine): boolean {
   );
 }
 
-function checkBeginning(world: World, id: number, { facts }: Decision): void {
+function checkBeginning(world: World, id: number, { heedsClaims, waitedMs }: Decision): void {
   const machine = machineOf(world, id);
-  const order = parseOrder(givenOrder(world, machine));
+  const { order } = parsedOrder(givenOrder(world, machine));
   if (order !== null && order.kind !== "force") return;
   const evidence = {
     files: machine.disk.files !== null || machine.disk.earlier !== null,
     "an order": order !== null,
     "a record": Boolean(world.outside.view?.record),
-    "a caller": heedsClaims(facts.intent) && facts.waitedMs > 0 && callersOf(world, id).length > 0,
+    "a caller": heedsClaims && waitedMs > 0 && callersOf(world, id).length > 0,
   };
   for (const [what, exists] of Object.entries(evidence))
     if (exists) throw new Violation(1, `m${id} bootstraps in spite of ${what}`);
 }
 
-function checkServing(world: World, id: number, { facts: { survey } }: Decision): void {
+function checkServing(world: World, id: number, { seesReplacement }: Decision): void {
   if (world.clusters.length === 1) return;
   const machine = machineOf(world, id);
-  const { clusterId } = filesAt(world, id).mark;
-  const replaced = [
-    ...(survey?.view?.record?.replaced ?? []),
-    ...holdersAmong(survey?.peers ?? []).flatMap(({ formerClusters }) => formerClusters),
-  ];
-  if (replaced.includes(clusterId))
-    throw new Violation(2, `m${id} serves, and knows that its cluster is replaced`);
+  if (seesReplacement) throw new Violation(2, `m${id} serves, and knows that its cluster is replaced`);
   const hasActed = world.machines.some(({ disk }) => disk.acted.includes(givenOrder(world, machine)));
   if (hasActed && isNamedAsLost(world, machine))
     throw new Violation(2, `m${id} serves with an order that names it as lost, and has acted`);
 }
 
-function checkAdvice(world: World, id: number, { step, facts }: Decision): void {
+function checkAdvice(world: World, id: number, { step, waitedMs }: Decision): void {
   const order = printedOrder(step);
   if (order?.kind !== "force") return;
   const members = world.machines.filter(({ disk }) => disk.files?.mark.clusterId === order.clusterId);
-  if (facts.waitedMs < LONG_MS && members.some((each) => leaderIdOf(each) !== null))
+  if (waitedMs < LONG_MS && members.some((each) => leaderIdOf(each) !== null))
     throw new Violation(7, `m${id} advises a force after a short partition, while its cluster serves`);
   const { log } = filesAt(world, idNamed(order.survivor));
   const better = members.find(
@@ -128,7 +123,7 @@ export function checkMajorityServes(world: World): void {
     const group = able.filter(
       (each) => reaches(world, id, each.id) && each.disk.files?.mark.clusterId === files.mark.clusterId,
     );
-    const isCurrent = files.log.join().startsWith(clusterOf(world, files).committed.join());
+    const isCurrent = clusterOf(world, files).committed.every((entry, at) => entry === files.log[at]);
     if (isCurrent && isMajority(files, idsOf(group)) && group.every((each) => leaderIdOf(each) === null))
       throw new Violation(
         6,

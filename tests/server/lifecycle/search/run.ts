@@ -1,7 +1,7 @@
 /** Searches the named scenarios, or all, and prints the result of each. tests/README.md has an example. */
 import { parseArgs } from "node:util";
 import { assert } from "../../../../src/base/assert.ts";
-import { FAULT_KINDS, scenariosOf } from "./scenarios.ts";
+import { FAULT_KINDS, scenariosOf, withCarefulOperator } from "./scenarios.ts";
 import { resultText, search } from "./search.ts";
 
 const { values, positionals: names } = parseArgs({
@@ -11,6 +11,7 @@ const { values, positionals: names } = parseArgs({
     faults: { type: "string", default: "1" },
     kinds: { type: "string", default: FAULT_KINDS.join() },
     "at-rest": { type: "boolean", default: false },
+    careful: { type: "boolean", default: false },
   },
 });
 const kinds = values.kinds.split(",");
@@ -20,12 +21,13 @@ assert(
   Number(values.members) >= 3 && Number(values.faults) >= 1,
   "there are three members and a fault at least",
 );
-const all = scenariosOf(
+const scenarios = scenariosOf(
   Number(values.members),
   Number(values.faults),
   values["at-rest"] ? "atRest" : "anyTime",
   faultKinds,
 );
+const all = values.careful ? withCarefulOperator(scenarios) : scenarios;
 const chosen = all.filter(({ name }) => names.length === 0 || names.includes(name));
 assert(chosen.length >= names.length, `the scenarios are among ${all.map(({ name }) => name).join()}`);
 for (const scenario of chosen) {

@@ -68,6 +68,17 @@ export function scenariosOf(
     .map((scenario) => Object.assign(scenario, { timing, faultKinds }));
 }
 
+/** Leaves only the orders of rule 7 (recovery.ts), which no fault follows. Drops the scenarios that differ only in their orders. */
+export function withCarefulOperator(scenarios: readonly Scenario[]): readonly Scenario[] {
+  return scenarios
+    .filter((scenario) => scenario.bounds.orders === (isManual(scenario) ? 0 : 1))
+    .map(withoutOrders);
+}
+
+function withoutOrders(scenario: Scenario): Scenario {
+  return { ...scenario, bounds: { ...scenario.bounds, orders: 0 } };
+}
+
 export function isManual({ intent }: Scenario): boolean {
   return intent === "manual" || intent === "rejoinsIfListed";
 }

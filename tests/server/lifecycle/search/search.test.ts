@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { longTest } from "../../../long-test.ts";
-import { type Scenario, scenariosOf } from "./scenarios.ts";
+import { type Scenario, scenariosOf, withCarefulOperator } from "./scenarios.ts";
 import { boundsText, resultText, search } from "./search.ts";
 
 function titled(scenarios: readonly Scenario[]): [string, Scenario][] {
@@ -9,10 +9,14 @@ function titled(scenarios: readonly Scenario[]): [string, Scenario][] {
 
 const QUICK = scenariosOf(3, 1, "atRest", ["lostDisk"]).filter(({ bounds }) => bounds.faults > 0);
 const LONG = [
-  ...scenariosOf(3, 1, "anyTime"),
-  ...scenariosOf(3, 2, "atRest"),
-  ...scenariosOf(3, 3, "atRest").filter(({ name, bounds }) => bounds.orders === 0 || name === "platform"),
-  ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(({ bounds }) => bounds.orders === 1),
+  ...withCarefulOperator(scenariosOf(3, 3, "anyTime")),
+  ...scenariosOf(3, 1, "anyTime").filter(({ bounds }) => bounds.orders > 0),
+  ...scenariosOf(3, 3, "atRest").filter(({ bounds }) => bounds.faults === 3 && bounds.orders > 0),
+  // The variants.
+  ...scenariosOf(3, 2, "atRest").filter(({ bounds }) => bounds.faults === 1),
+  ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(
+    ({ bounds }) => bounds.faults === 2 && bounds.orders === 1,
+  ),
   ...scenariosOf(3, 3, "atRest", ["crash", "partition"]).filter(({ bounds }) => bounds.orders === 2),
 ];
 

@@ -1,9 +1,8 @@
-/** Visits all states of a scenario, breadth first, so the first violation has a shortest trace. */
+/** Visits all states of a scenario, those with fewer faults first. So no state is visited again with more faults left. */
 import { defined } from "../../../../src/base/assert.ts";
 import { firstPending, withRestarts } from "./at-rest.ts";
 import { faults } from "./faults.ts";
 import { stepsOf } from "./members.ts";
-import { forgetDecisions } from "./observer.ts";
 import { interventions } from "./operator.ts";
 import { elections, settled } from "./raft.ts";
 import { withoutLostDisks } from "./reductions.ts";
@@ -11,17 +10,8 @@ import { RecoveryCheck } from "./recovery.ts";
 import { Violation, checkTransition } from "./rules.ts";
 import type { Scenario } from "./scenarios.ts";
 import { createCluster } from "./steps.ts";
-import {
-  type Bounds,
-  type Transition,
-  type World,
-  atEach,
-  forgetShared,
-  keyOf,
-  newMachine,
-  shared,
-  withMachine,
-} from "./world.ts";
+import { TupleMap, forgetShared, shared } from "./sharing.ts";
+import { type Bounds, type Transition, type World, atEach, keyOf, newMachine, withMachine } from "./world.ts";
 
 export interface Result {
   readonly states: number;
@@ -34,37 +24,41 @@ interface Trace {
   readonly before: Trace | null;
 }
 
+type Reached = readonly [World, Trace | null];
+
 export function search(scenario: Scenario): Result {
-  const visited = new Map<string, Bounds[]>();
+  const visited = new TupleMap<Bounds[]>();
   const recovery = new RecoveryCheck();
-  let level: (readonly [World, Trace | null])[] = [[firstWorld(scenario), null]];
+  let states = 0;
   let trace: Trace | null = null;
+  let level: Reached[] = [[firstWorld(scenario), null]];
+  const afterFault: Reached[] = [];
   try {
     while (level.length > 0) {
-      const nextLevel: typeof level = [];
+      const nextLevel: Reached[] = [];
       for (const [world, before] of level) {
+        states++;
         trace = before;
-        const events = [...eventsOf(world)];
-        recovery.check(world);
-        for (const [event, unsettled] of events) {
+        for (const [event, unsettled] of checkedEvents(world, recovery)) {
           trace = { event, before };
           const next = settled(withoutLostDisks(withRestarts(world, unsettled)));
           checkTransition(world, next);
-          if (visit(visited, next)) nextLevel.push([next, trace]);
+          if (next.left.faults < world.left.faults) afterFault.push([next, trace]);
+          else if (visit(visited, next)) nextLevel.push([next, trace]);
         }
       }
-      level = nextLevel;
+      level =
+        nextLevel.length > 0 ? nextLevel : afterFault.splice(0).filter(([world]) => visit(visited, world));
     }
-    return { states: visited.size, violation: "" };
+    return { states, violation: "" };
   } catch (error) {
     if (!(error instanceof Violation))
       throw new Error(`failed after: ${eventsIn(trace).join("; ")}`, { cause: error });
     return {
-      states: visited.size,
+      states,
       violation: [error.message, ...eventsIn(trace), ...error.events].join("\n  "),
     };
   } finally {
-    forgetDecisions();
     forgetShared();
   }
 }
@@ -77,22 +71,24 @@ export function resultText(scenario: Scenario, { states, violation }: Result): s
   return `${boundsText(scenario)}: ${states} states, ${violation || "no violation"}`;
 }
 
-function* eventsOf(world: World): Generator<Transition> {
+/** Returns the events that can come next. Throws Violation if a decision or the recovery from this state breaks a rule. */
+function checkedEvents(world: World, recovery: RecoveryCheck): readonly Transition[] {
   const pending = world.scenario.timing === "atRest" ? firstPending(world) : [];
-  if (pending.length > 0) return yield* pending;
-  for (const { id } of world.machines) yield* stepsOf(world, id);
-  yield* elections(world);
-  yield* interventions(world);
-  yield* faults(world);
+  if (pending.length > 0) return pending;
+  const events: Transition[] = [];
+  for (const { id } of world.machines) events.push(...stepsOf(world, id));
+  events.push(...elections(world), ...interventions(world), ...faults(world));
+  recovery.check(world);
+  return events;
 }
 
 /** Returns false if the state has been visited with at least as much left of each bound, which allows all the same events. */
-function visit(visited: Map<string, Bounds[]>, world: World): boolean {
-  const key = `${keyOf(world)} ${world.printed}`;
-  const earlier = visited.get(key) ?? [];
+function visit(visited: TupleMap<Bounds[]>, world: World): boolean {
+  const key = keyOf(world, world.printed);
+  const earlier = visited.get(key) ?? visited.add(key, []);
   const { left } = world;
   if (earlier.some((each) => each.faults >= left.faults && each.orders >= left.orders)) return false;
-  visited.set(key, [...earlier, left]);
+  earlier.push(left);
   return true;
 }
 

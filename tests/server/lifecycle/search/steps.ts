@@ -1,18 +1,14 @@
 /** The effects of the steps, as src/server/lifecycle/act.ts has them. A process that has changed its files ends, and starts again later. */
 import { defined } from "../../../../src/base/assert.ts";
-import {
-  type Facts,
-  type Mark,
-  type Presence,
-  bareHolder,
-  holdersAmong,
-} from "../../../../src/server/lifecycle/model/facts.ts";
+import { type Mark, type Presence, bareHolder } from "../../../../src/server/lifecycle/model/facts.ts";
 import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import { NO_CLUSTER, type Order, orderText } from "../../../../src/server/lifecycle/model/order.ts";
-import { UNTOLD, presenceWhileWaiting } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { UNTOLD } from "../../../../src/server/lifecycle/model/own-presence.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
 import { relevantAddresses, relevantRecall } from "./reductions.ts";
+import { isManual } from "./scenarios.ts";
+import { shared } from "./sharing.ts";
 import {
   type Cluster,
   type Files,
@@ -22,7 +18,6 @@ import {
   filesAt,
   machineOf,
   reaches,
-  shared,
   stopped,
   withDisk,
   withFiles,
@@ -35,7 +30,8 @@ const FORCE_FLAG = "--force-new-cluster";
 /** The state after a step, and then those that a crash within the step can leave. */
 export type Outcomes = readonly [World, ...World[]];
 
-export function takeStep(world: World, id: number, { step, facts }: Decision): Outcomes {
+export function takeStep(world: World, id: number, decision: Decision): Outcomes {
+  const { step } = decision;
   const { process, flags, disk } = machineOf(world, id);
   if (process.kind === "serving") {
     if (step.kind === "serve") return [world];
@@ -51,26 +47,23 @@ export function takeStep(world: World, id: number, { step, facts }: Decision): O
         ),
       ];
     case "wait":
-      return [answering(world, id, facts, presenceWhileWaiting(facts, step))];
+      return [answering(world, id, decision, decision.answer)];
     case "refuse":
-      return [failed(world, id, facts)];
+      return [failed(world, id, decision)];
     case "bootstrap":
-      return bootstrap(answering(world, id, facts, { kind: "empty" }, "bootstrapping"), id);
+      return bootstrap(answering(world, id, decision, { kind: "empty" }, "bootstrapping"), id);
     case "apply":
     case "join":
     case "rejoin":
-      return enter(world, id, facts, step.kind, step.clusterId);
+      return enter(world, id, decision, step.kind, step.clusterId);
     case "found":
       return found(stopped(world, id), id, step.order);
     case "record":
       return record(stopped(world, id), id);
     case "force":
-      return force(world, id, facts);
+      return force(world, id, decision);
     case "giveUp": {
-      const contacts = relevantAddresses(
-        world,
-        holdersAmong(facts.survey?.peers ?? []).map(({ address }) => address),
-      );
+      const contacts = relevantAddresses(world, decision.contacts);
       const { clusterId } = filesAt(world, id).mark;
       return [
         withFiles(stopped(world, id), id, { mark: { clusterId, id, standing: step.standing, contacts } }),
@@ -83,7 +76,7 @@ export function takeStep(world: World, id: number, { step, facts }: Decision): O
     case "putAway":
       return [putAway(stopped(world, id), id)];
     case "refuseOrder": {
-      const present = facts.survey?.view?.record;
+      const present = world.outside.withoutApi.includes(id) ? null : world.outside.view?.record;
       return [
         present
           ? withView(world, { record: { ...present, refused: step.text } })
@@ -98,17 +91,18 @@ export function takeStep(world: World, id: number, { step, facts }: Decision): O
 function answering(
   world: World,
   id: number,
-  facts: Facts,
+  decision: Decision,
   answer: Presence,
   kind: "waiting" | "bootstrapping" | "forcing" = "waiting",
 ): World {
-  return withMachine(world, id, { process: { kind, answer, recalled: relevantRecall(world, facts) } });
+  const { process } = machineOf(world, id);
+  const recalled = relevantRecall(world, decision.recalled);
+  const isSame = process.kind === kind && process.answer === answer && process.recalled === recalled;
+  return isSame ? world : withMachine(world, id, { process: { kind, answer, recalled } });
 }
 
-function failed(world: World, id: number, facts: Facts): World {
-  return facts.intent.kind === "manual"
-    ? stopped(world, id)
-    : answering(world, id, facts, presenceWhileWaiting(facts, null));
+function failed(world: World, id: number, decision: Decision): World {
+  return isManual(world.scenario) ? stopped(world, id) : answering(world, id, decision, decision.answer);
 }
 
 function putAway(world: World, id: number): World {
@@ -186,17 +180,17 @@ export function createCluster(world: World, voters: readonly number[], created: 
 function enter(
   world: World,
   id: number,
-  facts: Facts,
+  decision: Decision,
   way: "apply" | "join" | "rejoin",
   clusterId: string | undefined,
 ): Outcomes {
   const leader = leadersOf(world).find(
     (each) => reaches(world, id, each) && filesAt(world, each).mark.clusterId === clusterId,
   );
-  if (leader === undefined) return [failed(world, id, facts)];
+  if (leader === undefined) return [failed(world, id, decision)];
   if (way === "apply") return [addLearner(stopped(world, id), leader, id)];
   const files = filesAt(world, leader);
-  if (!lists(files, id)) return [failed(world, id, facts)];
+  if (!lists(files, id)) return [failed(world, id, decision)];
   // The entry only serves to retire earlier files.
   const mayReturn = machineOf(world, id).lostDisk?.files?.mark.clusterId === clusterId;
   const admitted = mayReturn ? reconfigure(world, leader, `rejoin ${id}`) : world;
@@ -238,15 +232,15 @@ function record(world: World, id: number): Outcomes {
 }
 
 /** Takes two steps: the member announces its force, and later asks the guard. */
-function force(world: World, id: number, facts: Facts): Outcomes {
+function force(world: World, id: number, decision: Decision): Outcomes {
   const { process, flags } = machineOf(world, id);
   const { view } = world.outside;
   const files = filesAt(world, id);
   const { clusterId, last, members, isBlank } = holderOf(files, null);
-  if (isBlank) return [failed(world, id, facts)];
+  if (isBlank) return [failed(world, id, decision)];
   if (process.kind !== "forcing") {
     const notice: Presence = { ...bareHolder(clusterId, last), id, forceState: "asking" };
-    return [answering(world, id, facts, view === null ? notice : UNTOLD, "forcing")];
+    return [answering(world, id, decision, view === null ? notice : UNTOLD, "forcing")];
   }
   const verdict = judgeForce(
     { clusterId, id, last },
@@ -259,7 +253,7 @@ function force(world: World, id: number, facts: Facts): Outcomes {
   );
   if (verdict.kind === "askAgain") return [world];
   if (verdict.kind === "refuse")
-    return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, facts)];
+    return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, decision)];
   const order = flags.force ? FORCE_FLAG : (view?.order ?? flags.order);
   const mark: Mark = {
     clusterId: nextClusterId(world),

@@ -10,9 +10,11 @@ import type {
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
 import type { Scenario } from "./scenarios.ts";
+import { memoized, numberOf, shared } from "./sharing.ts";
 
 export interface World {
   readonly scenario: Scenario;
+  /** Their ids are consecutive. */
   readonly machines: readonly Machine[];
   readonly outside: Outside;
   /** In the order of their creation. Only the rules and Raft read this. */
@@ -102,46 +104,15 @@ export const EMPTY_DISK: Disk = {
   acted: [],
 };
 
-const byText = new Map<string, object>();
-const numbers = new Map<object, number>();
-
-/** Returns the first object that was equal to `value`. */
-export function shared<T extends object>(value: T, textOf: (value: T) => string = JSON.stringify): T {
-  if (numbers.has(value)) return value;
-  const text = textOf(value);
-  const known = byText.get(text);
-  if (known !== undefined) return known as T;
-  byText.set(text, value);
-  numbers.set(value, numbers.size);
-  return value;
-}
-
-function sharedMachine({ id, flags, disk, lostDisk, process }: Machine): Machine {
-  const machine = { id, flags: shared(flags), disk: shared(disk), lostDisk, process: shared(process) };
-  return shared(
-    machine,
-    () =>
-      `${id} ${numberOf(machine.flags)} ${numberOf(machine.disk)} ${lostDisk && numberOf(lostDisk)} ${numberOf(machine.process)}`,
-  );
-}
-
-export function numberOf(value: object): number {
-  return numbers.get(value) ?? numberOf(shared(value));
-}
-
-/** Frees the memory of a search that has ended. */
-export function forgetShared(): void {
-  byText.clear();
-  numbers.clear();
-}
-
-/** Identifies what the members can observe and do, which leaves out the bounds and the operator's memory. */
-export function keyOf({ machines, outside, clusters }: World): string {
-  return [...machines, outside, clusters].map(numberOf).join();
+/** Identifies what the members can observe and do, and `more`. That leaves out the bounds and the operator's memory. */
+export function keyOf({ machines, outside, clusters }: World, more: unknown): readonly number[] {
+  const key = [numberOf(outside), numberOf(clusters), numberOf(more)];
+  for (const machine of machines) key.push(numberOf(machine));
+  return key;
 }
 
 export function newMachine(id: number, creation: Flags["creation"]): Machine {
-  return sharedMachine({
+  return shared({
     id,
     flags: { order: "", force: false, creation },
     disk: EMPTY_DISK,
@@ -151,10 +122,7 @@ export function newMachine(id: number, creation: Flags["creation"]): Machine {
 }
 
 export function machineOf({ machines }: World, id: number): Machine {
-  return defined(
-    machines.find((machine) => machine.id === id),
-    "the machine exists",
-  );
+  return defined(machines[id - (machines[0]?.id ?? 0)], "the machine exists");
 }
 
 export function filesAt(world: World, id: number): Files {
@@ -172,6 +140,15 @@ export function idsOf(machines: readonly Machine[]): readonly number[] {
   return machines.map(({ id }) => id);
 }
 
+export function idsWhere(
+  machines: readonly Machine[],
+  fits: (machine: Machine) => boolean,
+): readonly number[] {
+  const ids: number[] = [];
+  for (const machine of machines) if (fits(machine)) ids.push(machine.id);
+  return ids;
+}
+
 /** The empty subset comes first. */
 export function subsetsOf(ids: readonly number[]): readonly (readonly number[])[] {
   return Array.from({ length: 2 ** ids.length }, (_, bits) =>
@@ -180,14 +157,19 @@ export function subsetsOf(ids: readonly number[]): readonly (readonly number[])[
 }
 
 export function reaches({ outside }: World, from: number, to: number): boolean {
-  return outside.cutOff.includes(from) === outside.cutOff.includes(to);
+  return outside.cutOff.length === 0 || outside.cutOff.includes(from) === outside.cutOff.includes(to);
 }
 
+const changed = memoized((machine: Machine, change: Partial<Machine>) => shared({ ...machine, ...change }));
+
 export function withMachine(world: World, id: number, change: Partial<Machine>): World {
-  return {
-    ...world,
-    machines: world.machines.map((each) => (each.id === id ? sharedMachine({ ...each, ...change }) : each)),
-  };
+  return replacing(world, changed(machineOf(world, id), change));
+}
+
+/** Returns `world` itself if it has the shared `machine` already. */
+export function replacing(world: World, machine: Machine): World {
+  if (machine === machineOf(world, machine.id)) return world;
+  return { ...world, machines: world.machines.map((each) => (each.id === machine.id ? machine : each)) };
 }
 
 export function withDisk(world: World, id: number, change: Partial<Disk>): World {
