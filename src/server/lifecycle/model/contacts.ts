@@ -10,6 +10,8 @@ import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
 
 /** Without a wanted size, so many names of a pattern are asked. */
 const USUAL_SIZE = 5;
+/** At least so many names after the founders are asked. A member may have been added there while this one was down. */
+const USUAL_GROWTH = 2;
 
 /** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
 export function contactsOf(
@@ -39,7 +41,7 @@ function guessedPeers(
   local: NoFiles | OwnFiles,
   founders: readonly PeerName[],
 ): readonly PeerName[] {
-  const first = peersBetween(intent.peers, 0, USUAL_SIZE);
+  const first = peersBetween(intent.peers, 0, Math.max(USUAL_SIZE, founders.length + USUAL_GROWTH));
   const isFounder = founders.some(({ address }) => address === intent.self.address);
   if (isFounder || (local.kind === "files" && isInUse(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;

@@ -51,6 +51,11 @@ const AT_M9 = { clusterId: "a", addresses: ["m9:1"] };
 
 test.each<[string, number[], Change[]]>([
   ["the first names", [1, 2, 3, 4], []],
+  [
+    "the names after five founders",
+    [1, 2, 3, 4, 5, 6],
+    [set({ survey: { ...NOBODY_ASKED, wanted: [0, 1, 2, 3, 4].map(peerName) } })],
+  ],
   ["its neighbours", [0, 1, 2, 3, 4, 7, 8, 9, 10, 11, 13, 14, 15, 16], [flags({ self: peerName(12) })]],
   [
     "its neighbours, with replaced files",
