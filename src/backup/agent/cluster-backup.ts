@@ -8,7 +8,7 @@
  *   tend     the folder: add bases and hashes
  *   prove    that it can be restored (prover.ts)
  *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
- *   report   to all members what is archived
+ *   report   to all members what is archived (reporting.ts)
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
  */
@@ -36,9 +36,8 @@ import { FailureLog } from "./failure-log.ts";
 import { Condition } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { drainQueue } from "./draining.ts";
+import { keepReporting, sendReport } from "./reporting.ts";
 
-const REPORT_EVERY_MS = 250;
-const REPORT_TIMEOUT_MS = 1000;
 /** A member syncs its segments for a base, and visits every key for a hash. */
 const LONG_CALL_MS = 600_000;
 /** No base is due for less log than this, however small the data is. */
@@ -455,15 +454,10 @@ export class ClusterBackup {
     this.#reader.continueAt(index + 1, checksum);
   }
 
-  async #keepReporting(): Promise<void> {
+  #keepReporting(): Promise<void> {
     const failures = this.#failureLog("report to the members");
-    while (!this.#isOver()) {
-      // The reader logs it when no member can be reached.
-      await this.#report().catch((error: unknown) =>
-        error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
-      );
-      await this.#condition.pause(REPORT_EVERY_MS);
-    }
+    const isOver = (): boolean => this.#isOver();
+    return keepReporting(() => this.#report(), isOver, this.#condition, failures);
   }
 
   async #report(): Promise<void> {
@@ -483,12 +477,9 @@ export class ClusterBackup {
     };
     const { source, servedMs } = this.#reader;
     if (source === null) return;
-    const send = (to: Source): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
     // The last source may be lost with the majority, and the survivors compare their logs with the archive.
     const isUnserved = report.isUnsure && clock.nowMs() > servedMs + SILENCE_MS;
-    const others = isUnserved ? this.#parts.sources.all.filter((other) => other !== source) : [];
-    for (const other of others) send(other).catch(nullIfExpected);
-    await send(source);
+    await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }
 
   async #source(): Promise<Source> {

@@ -1,0 +1,35 @@
+/** Tells the members how far the archive reaches. The member that gets a report passes it on to the others. */
+import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
+import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
+import type { Condition } from "./condition.ts";
+import type { FailureLog } from "./failure-log.ts";
+import type { Source } from "./sources.ts";
+
+const REPORT_EVERY_MS = 250;
+const REPORT_TIMEOUT_MS = 1000;
+
+export async function keepReporting(
+  report: () => Promise<void>,
+  isOver: () => boolean,
+  condition: Condition,
+  failures: FailureLog,
+): Promise<void> {
+  while (!isOver()) {
+    // The reader logs it when no member can be reached.
+    await report().catch((error: unknown) =>
+      error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
+    );
+    await condition.pause(REPORT_EVERY_MS);
+  }
+}
+
+/** Rejects with RaftKvError if `source` does not take the report. It does not wait for the `further` members. */
+export async function sendReport(
+  report: ArchiveReport & { readonly clusterId: string },
+  source: Source,
+  further: readonly Source[],
+): Promise<void> {
+  const send = (to: Source): Promise<unknown> => to.call("ReportArchived", report, REPORT_TIMEOUT_MS);
+  for (const other of further) if (other !== source) send(other).catch(nullIfExpected);
+  await send(source);
+}
