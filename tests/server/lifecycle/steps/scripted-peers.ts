@@ -12,7 +12,6 @@ import type { Node } from "../../../../src/engine/node/node.ts";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
-import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { ServerOptions, ServerProcess } from "../../../../src/server/options.ts";
 import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
@@ -21,6 +20,7 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
 import { PORT, SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
+import type { ServerStatus } from "../../../../proto/raft.ts";
 
 type PeerHandlers = Handlers<"KeyValueStore">;
 
@@ -95,6 +95,7 @@ export class ScriptedPeers extends VirtualTime {
       secretPath: "/state/secret",
       addresses: new Addresses(defaultConfig(), []),
       authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, SECRET),
+      incidents: { keptDirectories: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
     } as unknown as ServerProcess;
     const { id, stateDirectory, listening } = options;
