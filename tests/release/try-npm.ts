@@ -1,7 +1,8 @@
 /** Installs both packages with npm and Bun outside the checkout, and tries them: `make npm`. The git URL installs the last commit. */
 import { $ } from "bun";
 import { deepEqual, match, ok } from "node:assert/strict";
-import { readdirSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, statfsSync } from "node:fs";
+import { freemem } from "node:os";
 import { join } from "node:path";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
@@ -11,9 +12,12 @@ import { tryImports } from "./try-import.ts";
 import { installTools, tryTools, type Installed } from "./try-tools.ts";
 
 const ROOT = join(import.meta.dir, "../..");
+const MEMORY = "/dev/shm";
+/** About twice what all installations take. */
+const NEEDED_BYTES = 12e9;
 const MAX_CLIENT_MB = 20;
 
-await using temporary = await temporaryDirectory();
+await using temporary = await temporaryDirectory(fitsInMemory() ? MEMORY : undefined);
 process.env["XDG_CACHE_HOME"] = `${temporary.path}/cache`;
 // The packages are tried with their default, whichever compiler builds this checkout.
 process.env["RAFTKV_COMPILER"] = "";
@@ -100,6 +104,13 @@ async function tryClient(installer: Installer): Promise<string> {
 async function tryInTools(installed: Installed): Promise<void> {
   await tryTools(installed, tools);
   report(`tested ${installed.name} with publint, Are The Types Wrong, Jest, tsc and esbuild`);
+}
+
+/** On a disk that discards freed blocks, deleting the installed files takes longer than all these tests. */
+function fitsInMemory(): boolean {
+  if (!existsSync(MEMORY) || /\/dev\/shm .*noexec/.test(readFileSync("/proc/mounts", "utf8"))) return false;
+  const { bavail, bsize } = statfsSync(MEMORY);
+  return Math.min(bavail * bsize, freemem(), process.constrainedMemory() || Infinity) >= NEEDED_BYTES;
 }
 
 function report(text: string): void {
