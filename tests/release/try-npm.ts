@@ -14,7 +14,7 @@ import { installTools, tryTools, type Installed } from "./try-tools.ts";
 const ROOT = join(import.meta.dir, "../..");
 const MEMORY = "/dev/shm";
 /** About twice what all installations take. */
-const NEEDED_BYTES = 12e9;
+const NEEDED_BYTES = 6e9;
 const MAX_CLIENT_MB = 20;
 
 await using temporary = await temporaryDirectory(fitsInMemory() ? MEMORY : undefined);

@@ -48,7 +48,8 @@ export const LONG_PARTS: readonly Part[] = [
     tools: [...NETWORKS, "go", "strace"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=95f98a20" },
-  { name: "package", minutes: 6, command: "make npm" },
+  // npm can loop without end while the registry has only a part of a new release of a dependency.
+  { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
   { name: "simulation/all-kinds", minutes: 1, command: "dist/raftkv simulate --seeds 100 --from 1" },
   { name: "simulation/resizing", minutes: 1, command: simulateEvery32nd(114, 21) },
   { name: "simulation/standby", minutes: 1, command: simulateEvery32nd(118, 21) },
