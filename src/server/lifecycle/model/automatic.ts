@@ -176,7 +176,7 @@ function withIneffectiveOrder(scene: Scene, local: OwnFiles): Step {
   const { intent, order, given, self, members } = scene;
   const objection = order && objectionToOrder(order, scene);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
-  // The members that are named as lost wait for this.
+  // The members that are named as lost run again only when the survivor has made the order void.
   if (isSurvivor && order.lost.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: given, needsRead: false };
   const advice = adviceFor(scene);

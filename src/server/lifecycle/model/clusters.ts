@@ -51,7 +51,7 @@ export function awaitCallers({ recalled, waitedMs }: Facts, listenMs: number): W
   return waitedMs < listenMs ? waitStep("listening") : null;
 }
 
-/** Returns the step for files that their cluster still uses. A cluster of one gives way to one with a better right. */
+/** Returns the step for files that their cluster still uses. A cluster of one stops if another cluster claims it, or a rival is ahead. */
 export function serveUnlessSecond(
   { intent, survey, recalled }: Facts,
   local: OwnFiles,

@@ -1,5 +1,5 @@
 /**
- * Decides the next step of a member, at its start and while it serves. Pure: tests/server/lifecycle/search/ visits all its states.
+ * Decides the next step of a member, at its start and while it serves. Pure: tests/server/lifecycle/search/ checks it for small clusters.
  *
  *   flags, chart values --> intent ---+
  *   own directory --------> local ----+--> decide --> step --> act --+
@@ -12,7 +12,7 @@
  *   2. A member that knows that it is named as lost, or that its cluster is replaced, neither votes nor acknowledges with its old files.
  *   3. Committed entries that the surviving history lacks stay on disk until an operator discards them, and `raftkv check` reports them.
  *   4. A start that may have lost acknowledged writes shows in `raftkv check`.
- *   5. An order acts once, and is harmless when it stays in the flags.
+ *   5. An order acts once, and is harmless when it stays in the flags. Without a platform, only the members' files can tell that it has acted.
  *   6. A majority with intact files that can reach each other serves, unless rule 2 forbids it.
  *   7. From every waiting state, the printed command leads to one serving cluster, with the data that it has promised.
  */

@@ -24,7 +24,7 @@ export type Action =
   | { readonly kind: "force"; readonly isCopy: boolean }
   /** Saves that the files must not run again, because the member that shows it may be down at the next start. */
   | { readonly kind: "giveUp"; readonly standing: "removed" | "replaced" | "outdated" }
-  /** Keeps the files from running until an operator acts, because the server at `address` has the better right. */
+  /** Keeps the files from running until an operator acts, because another cluster, found at `address`, takes precedence. */
   | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }
   /** Empties the data directory, and deletes nothing. */
   | { readonly kind: "putAway" }
