@@ -26,6 +26,8 @@ const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_INFLIGHT = 8;
 /** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */
 const MAX_COMMITTED_PER_BATCH = 256;
+/** A follower that lags by more is served from the log files. */
+const WINDOW_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
@@ -116,6 +118,7 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     maxInflight: MAX_INFLIGHT,
     pipelinesOnlyFullBatches: true,
     maxCommittedPerBatch: MAX_COMMITTED_PER_BATCH,
+    windowBytes: WINDOW_BYTES,
     randomInt,
   };
 }
@@ -166,6 +169,12 @@ function logEvent(log: Logger, event: NodeEvent): void {
     case "slowClientsDropped":
       return log.warn(
         "space is short: clients that read slowly have lost compacted revisions",
+        fields,
+        "limitReached",
+      );
+    case "holdDropped":
+      return log.warn(
+        "old log files are deleted although they are still needed, because they exceed their budget",
         fields,
         "limitReached",
       );

@@ -20,7 +20,6 @@ import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./lifecycle/steps/rebuilding.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { LingeringFiles } from "../engine/storage/copies/lingering-files.ts";
 import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
 import type { Condition } from "./lifecycle/model/facts.ts";
 
@@ -85,12 +84,7 @@ async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserv
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
     reserve,
-    lingering: new LingeringFiles({
-      fs,
-      clock: system.clock,
-      log: server.log,
-      freeBytes: () => freeDiskBytes(system, stateDirectory),
-    }),
+    windowBytes: 0,
     maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   const mark = new ForceMark(fs, stateDirectory, id);
@@ -127,7 +121,7 @@ function logRecovered(
     ...hardState,
     snapshotIndex: snapshot?.info.position.index ?? 0,
     firstLogIndex: found.base.index + 1,
-    lastLogIndex: found.base.index + found.entries.length,
+    lastLogIndex: (found.entries.at(-1) ?? found.base).index,
     clusterId: identity.clusterId,
   });
   const { abstainsUntil } = hardState;

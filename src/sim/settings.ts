@@ -61,6 +61,10 @@ export interface SimulationSettings {
   readonly maxBatchEntries: number;
   readonly maxInflight: number;
   readonly maxSegmentBytes: number;
+  /** See RaftOptions. */
+  readonly windowBytes: number;
+  /** The budget for old log files, in an engine run. */
+  readonly heldBytes: number;
   readonly snapshot: SnapshotSettings;
   readonly store: StoreTuning;
   /** The index splits a leaf at this many keys. */
@@ -245,6 +249,8 @@ export function engineSettingsOf(seed: number): SimulationSettings {
     retention: random.chance(0.2) ? random.pick(RETENTIONS) : null,
     hasSmallThresholds: random.chance(0.6),
     tenants: random.pick([0, 0, 0, 2, 3]),
+    windowBytes: random.pick([0, 0, 2000, 30_000, 4_000_000]),
+    heldBytes: random.pick([0, 3000, 1_000_000]),
   };
 }
 

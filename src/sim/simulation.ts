@@ -250,7 +250,7 @@ class Simulation {
   #checkStep(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.stepped(server.node);
+    const status = checks.stepped(checks.wholeLogOf(server.node));
     this.#trace.mix(server.id);
     this.#trace.mix(status.currentTerm);
     this.#trace.mix(status.commitIndex * 4096 + status.lastLogIndex);

@@ -11,6 +11,8 @@ import { asCoreReply, type PeerReply, type PeerRequest } from "./peer-message.ts
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { Pipeline } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
+import { TransferRate } from "./snapshots/transfer-rate.ts";
+import { EntryFetcher } from "./entry-fetcher.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
@@ -27,6 +29,7 @@ export class Messenger {
   readonly #time: TimeOfDay;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
+  readonly #fetcher: EntryFetcher;
   /** Of the AppendEntries to each peer. */
   #pipelines = new Map<MemberId, Pipeline>();
   /** The configuration that the transport uses. */
@@ -45,7 +48,9 @@ export class Messenger {
     this.#node = node;
     this.#input = input;
     this.#rpcs = new PendingRpcs(node.limits.maxPendingRpcs);
-    this.#snapshotSender = new SnapshotSender(node);
+    const rate = new TransferRate(node);
+    this.#snapshotSender = new SnapshotSender(node, rate);
+    this.#fetcher = new EntryFetcher(node, rate);
   }
 
   /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
@@ -108,7 +113,7 @@ export class Messenger {
 
   readonly #rests = (follower: MemberId): boolean => this.#pipelines.get(follower)?.isResting() === true;
 
-  send({ requests, replies, persist }: Batch): void {
+  send({ requests, replies, persist, fetches }: Batch): void {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
@@ -124,11 +129,12 @@ export class Messenger {
     // The way through a follower is longer than that to this server's own disk.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
     for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withReport(reply));
+    for (const fetch of fetches) this.#fetcher.begin(fetch);
   }
 
-  /** Resolves when no snapshot is being sent any more. */
-  stop(): Promise<void> {
-    return this.#snapshotSender.stop();
+  /** Resolves when this object no longer uses the storage. */
+  async stop(): Promise<void> {
+    await Promise.all([this.#snapshotSender.stop(), this.#fetcher.stop()]);
   }
 
   /** Adds what this server's driver reports to a candidate or a leader. */

@@ -20,6 +20,8 @@ export type NodeEvent =
   | { readonly kind: "snapshotReceiving"; readonly from: MemberId; readonly index: LogIndex }
   /** A received snapshot was dropped: it is damaged, or the disk is full. */
   | { readonly kind: "snapshotRefused"; readonly from: MemberId; readonly why: string }
+  /** Old log files are deleted although `holder` needs them, because they take more than `maxBytes`. */
+  | { readonly kind: "holdDropped"; readonly holder: string; readonly maxBytes: number }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }

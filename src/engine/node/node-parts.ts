@@ -55,6 +55,14 @@ export interface SnapshotOptions {
   readonly checkpointChunkBytes?: number;
 }
 
+/** The limits for files that a checkpoint has replaced (storage/retention/retention-rule.ts). */
+export interface HoldOptions {
+  /** The budget of a small store. */
+  readonly budgetBytes: number;
+  /** How long a tool may take to copy a small store. 0: no file is held for that. */
+  readonly copyMs: number;
+}
+
 /** Times the work of a node, for metrics only. */
 export interface NodeMeter {
   applying(): void;
@@ -79,6 +87,8 @@ export interface NodeParts {
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryOptions;
+  /** Absent: DEFAULT_HOLDS. */
+  readonly holds?: HoldOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
   /** Lets a simulated node play another release. Absent: SUPPORTED_VERSION. */

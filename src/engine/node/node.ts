@@ -183,7 +183,12 @@ export class Node {
     return this.#raft.status();
   }
 
-  /** Returns an entry from firstLogIndex to lastLogIndex. */
+  /** See `Raft.windowStart`. */
+  get windowStart(): LogIndex {
+    return this.#raft.windowStart;
+  }
+
+  /** Returns an entry from windowStart to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#raft.entryAt(index);
   }
@@ -370,6 +375,7 @@ export class Node {
       isBehind,
     );
     if (this.#state === "failed") return;
+    this.#raft.applied(this.appliedIndex);
     if (this.hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     const hasChanged = hasApplied || batch.install !== null || batch.events.length + batch.reads.length > 0;

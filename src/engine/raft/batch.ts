@@ -6,10 +6,11 @@
  *   2. Make `persist` durable, complete and in order, then call Raft.persisted(sequence). The votes and append replies
  *      that had to wait for it come in a later batch.
  *   3. Replace the state with `install`, if set, then apply `committed`. These entries are durable on a majority of the
- *      servers, but perhaps not yet on this one.
+ *      servers, but perhaps not yet on this one. Report the progress with Raft.applied.
  */
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { RaftEvent } from "./event.ts";
+import type { Fetch } from "./fetches.ts";
 import type { HardState } from "./hard-state.ts";
 import type { Reply, Request } from "./message.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -73,6 +74,8 @@ export interface Batch {
   readonly reads: readonly ReadOutcome[];
   /** Contiguous with the committed entries of earlier batches. */
   readonly committed: readonly Entry[];
+  /** Entries to read from the disk, at any time. Each fetch needs one call of Raft.fetched. */
+  readonly fetches: readonly Fetch[];
   /** In the order in which they happened. */
   readonly events: readonly RaftEvent[];
 }

@@ -1,7 +1,7 @@
 import { assert, defined } from "../../base/assert.ts";
 import { type Configuration, votersOf } from "./configuration.ts";
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
-import type { PersistentState } from "./persistent-state.ts";
+import { configurationsOf, type PersistentState } from "./persistent-state.ts";
 
 /** A configuration and the entry from which on it is in effect. */
 interface Version {
@@ -23,12 +23,11 @@ export class ConfigurationHistory {
    * that entry, it was at or before the log's base.
    */
   constructor({ log, snapshot, configuration, configurationFrom = 0 }: PersistentState) {
-    const entry = log.entries.findLast(
-      ({ index, payload }) => index <= snapshot.index && payload.kind === "configuration",
-    );
+    const entries = configurationsOf(log);
+    const entry = entries.findLast(({ index }) => index <= snapshot.index);
     const latestPossible = snapshot.index === 0 ? configurationFrom : log.base.index;
     this.#versions = [versionOf(entry?.index ?? latestPossible, configuration)];
-    this.append(log.entries.filter(({ index }) => index > snapshot.index));
+    this.append(entries.filter(({ index }) => index > snapshot.index));
   }
 
   get #first(): Version {

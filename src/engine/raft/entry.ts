@@ -66,3 +66,19 @@ export function entriesByteLength(entries: readonly Entry[]): number {
   for (const entry of entries) bytes += entryByteLength(entry);
   return bytes;
 }
+
+/** Returns the entries from position `start` on that fit both limits, but at least one if there is any. */
+export function leadingEntries(
+  entries: readonly Entry[],
+  start: number,
+  maxEntries: number,
+  maxBytes: number,
+): readonly Entry[] {
+  const limit = Math.min(entries.length, start + maxEntries);
+  let end = start;
+  for (let bytes = 0; end < limit; end += 1) {
+    bytes += entryByteLength(entries[end] as Entry);
+    if (bytes > maxBytes && end > start) break;
+  }
+  return entries.slice(start, end);
+}

@@ -3,7 +3,8 @@
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
 import { assert, defined } from "../../base/assert.ts";
-import type { LogIndex, MemberId } from "./entry.ts";
+import { leadingEntries, type LogIndex, type MemberId } from "./entry.ts";
+import { fetchFor, type Fetch, type FetchedEntries } from "./fetches.ts";
 import type { Links } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { WIDE_FACTOR } from "./options.ts";
@@ -143,10 +144,14 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
         sendSnapshot(state, peer, progress);
         break;
       }
+      const maxBytes = wide.includes(peer) ? WIDE_FACTOR * maxBatchBytes : maxBatchBytes;
+      if (progress.nextIndex < state.log.windowStart) {
+        fetchFor(state, peer, progress, maxBytes);
+        break;
+      }
       // A probe is sent even without entries: it finds out whether the logs match.
       if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
-      const maxBytes = wide.includes(peer) ? WIDE_FACTOR * maxBatchBytes : maxBatchBytes;
       const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
       if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
@@ -172,6 +177,38 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
       sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
     }
   }
+}
+
+/** Sends a follower the entries that were fetched for it, unless it needs others by now. null: they cannot be read. */
+export function sendFetched(
+  state: RaftState,
+  peer: MemberId,
+  fetch: Fetch,
+  fetched: FetchedEntries | null,
+): void {
+  const { role } = state;
+  if (role.kind !== "leader") return;
+  const progress = role.progress.get(peer);
+  if (progress?.fetch !== fetch) return;
+  progress.fetch = null;
+  if (progress.nextIndex !== fetch.from || !progress.canSend(Infinity)) return;
+  if (fetched === null) {
+    progress.unreadableIndex = fetch.from;
+    progress.paused = !needsSnapshot(state, progress);
+    return;
+  }
+  const request: AppendEntries = {
+    kind: "appendEntries",
+    term: state.currentTerm,
+    leaderId: state.id,
+    prevLogIndex: fetched.previous.index,
+    prevLogTerm: fetched.previous.term,
+    entries: leadingEntries(fetched.entries, 0, fetch.maxEntries, fetch.maxBytes),
+    leaderCommit: state.commitIndex,
+    round: role.reads.latest,
+  };
+  progress.sent(request);
+  sendAppendEntries(state, peer, progress, request);
 }
 
 /**
@@ -221,8 +258,8 @@ export function handleAppendEntriesReply(
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
   progress.isWatched = reply.isWatched === true;
-  // A follower that cannot store anything, or refused a snapshot, is tried again only with the next heartbeat.
-  if (progress.hasDiskSpace && !needsSnapshot(state, progress)) progress.paused = false;
+  // A follower that cannot store anything, or may have refused a snapshot, is tried again only with the next heartbeat.
+  if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);
   if (firstLost !== null) {
     progress.lostEntries(firstLost - 1);

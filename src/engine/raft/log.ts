@@ -1,47 +1,63 @@
-import { assert, AssertionError, defined } from "../../base/assert.ts";
-import { firstWhere } from "../../base/bisect.ts";
-import { EntryList } from "./entry-list.ts";
-import { entryByteLength, type Entry, type LogIndex, type Term } from "./entry.ts";
+import { assert, AssertionError } from "../../base/assert.ts";
+import { entryByteLength, leadingEntries, type Entry, type LogIndex, type Term } from "./entry.ts";
+import { termsOf, type SavedLog } from "./persistent-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
+import { TermRuns } from "./term-runs.ts";
+
+/** What the objects of an entry take in memory, besides its command. */
+const OBJECT_BYTES = 400;
 
 /**
- * One server's replicated log in memory: entries base.index + 1 to lastIndex, contiguous, with terms that never fall.
- * Entries up to the base were discarded, because a snapshot replaces them (Raft §7).
+ * One server's replicated log: entries base.index + 1 to lastIndex, contiguous, with terms that never fall. Entries up to
+ * the base were discarded, because a snapshot replaces them (Raft §7).
+ *
+ * Memory has all the terms, but only a window of the entries. The others are on disk, and the core fetches them (fetches.ts).
+ *
+ *   base          windowStart      released               lastIndex
+ *     |  on disk      |   on disk too   |  not applied, or not durable  |
  */
 export class Log {
-  #base: SnapshotPosition;
-  #lastIndex: LogIndex;
-  #lastTerm: Term;
-  #entries = new EntryList();
+  #terms: TermRuns;
+  #window: Entry[];
+  /** The last entry that may leave the window. */
+  #releasedIndex: LogIndex;
+  /** The memory that the window takes up to that entry. */
+  #releasedBytes = 0;
 
-  /** `entries` follow `base`. */
-  constructor(base: SnapshotPosition, entries: readonly Entry[]) {
-    this.#base = base;
-    this.#lastIndex = base.index;
-    this.#lastTerm = base.term;
-    this.append(entries);
+  constructor(saved: SavedLog) {
+    this.#terms = termsOf(saved);
+    this.#window = [...saved.entries];
+    this.#releasedIndex = this.windowStart - 1;
   }
 
   /** The last discarded entry, or ORIGIN. */
   get base(): SnapshotPosition {
-    return this.#base;
+    return this.#terms.base;
   }
 
   /** The index of the last entry. Without entries, that of the base. */
   get lastIndex(): LogIndex {
-    return this.#lastIndex;
+    return this.#terms.lastIndex;
   }
 
   /** The term of the last entry. Without entries, that of the base. */
   get lastTerm(): Term {
-    return this.#lastTerm;
+    return this.#terms.lastTerm;
+  }
+
+  /** The first entry in memory; lastIndex + 1 if there is none. */
+  get windowStart(): LogIndex {
+    return this.#terms.lastIndex + 1 - this.#window.length;
+  }
+
+  /** The memory that released entries take. */
+  get releasedBytes(): number {
+    return this.#releasedBytes;
   }
 
   /** Returns the term at `index`; 0 at index 0; null where it is unknown, below the base and after the last entry. */
   termAt(index: LogIndex): Term | null {
-    if (index === 0) return 0;
-    if (index === this.#base.index) return this.#base.term;
-    return index > this.#base.index && index <= this.#lastIndex ? this.#entries.get(index).term : null;
+    return index === 0 ? 0 : this.#terms.termAt(index);
   }
 
   /**
@@ -50,71 +66,67 @@ export class Log {
    */
   matches({ index, term }: SnapshotPosition): boolean {
     const knownTerm = this.termAt(index);
-    return knownTerm === term || (knownTerm === null && index < this.#base.index);
+    return knownTerm === term || (knownTerm === null && index < this.base.index);
   }
 
-  /** Returns an entry after the base. */
+  /** Returns an entry of the window. */
   entryAt(index: LogIndex): Entry {
-    const { index: base } = this.#base;
-    if (index > base && index <= this.#lastIndex) return this.#entries.get(index);
-    throw new AssertionError(`no entry ${index} in a log of ${base + 1}..${this.#lastIndex}`);
+    const entry = this.#window[index - this.windowStart];
+    if (entry !== undefined) return entry;
+    throw new AssertionError(`no entry ${index} in a window of ${this.windowStart}..${this.lastIndex}`);
   }
 
-  /**
-   * Returns the entries from `from` on that fit both limits, but at least one if there is any. `from` must be after the
-   * base.
-   */
+  /** Returns the entries from `from` on that fit both limits, but at least one if there is any. `from` must not be before the window. */
   slice(from: LogIndex, maxEntries: number, maxBytes: number): readonly Entry[] {
-    const first = this.#base.index + 1;
-    if (from < first) throw new AssertionError(`entry ${from} of a log that begins at ${first}`);
-    const last = Math.min(this.#lastIndex, from + maxEntries - 1);
-    const entries: Entry[] = [];
-    let bytes = 0;
-    for (let index = from; index <= last; index++) {
-      const entry = this.#entries.get(index);
-      bytes += entryByteLength(entry);
-      if (bytes > maxBytes && index > from) break;
-      entries.push(entry);
-    }
-    return entries;
+    const first = this.windowStart;
+    if (from < first) throw new AssertionError(`entry ${from} of a window that begins at ${first}`);
+    return leadingEntries(this.#window, from - first, maxEntries, maxBytes);
   }
 
   /** Adds entries that follow the last one. */
   append(entries: readonly Entry[]): void {
     for (const entry of entries) {
-      if (entry.index !== this.#lastIndex + 1)
-        throw new AssertionError(`entry ${entry.index} does not follow ${this.#lastIndex}`);
-      if (entry.term < this.#lastTerm)
-        throw new AssertionError(`entry ${entry.index}: term ${entry.term} after ${this.#lastTerm}`);
-      this.#entries.push(entry);
-      this.#lastIndex = entry.index;
-      this.#lastTerm = entry.term;
+      this.#terms.append(entry.index, entry.term);
+      this.#window.push(entry);
     }
   }
 
   /** Removes the entry at `from` and all after it. */
   truncate(from: LogIndex): void {
-    assert(from > this.#base.index && from <= this.lastIndex, `cannot truncate ${from} of ${this.lastIndex}`);
-    this.#lastTerm = defined(this.termAt(from - 1), "an entry within the log");
-    this.#lastIndex = from - 1;
-    this.#entries.removeFrom(from);
+    assert(from > this.#releasedIndex, `cannot truncate ${from}, which is committed`);
+    const kept = from - this.windowStart;
+    this.#terms.truncate(from);
+    this.#window.length = kept;
+  }
+
+  /** Records that the entries up to `through` are applied and durable, so that they may leave the window. */
+  release(through: LogIndex): void {
+    for (; this.#releasedIndex < through; this.#releasedIndex += 1)
+      this.#releasedBytes += memoryBytesOf(this.entryAt(this.#releasedIndex + 1));
+  }
+
+  /** Drops released entries up to `through` from the window, the oldest first, until the released ones take at most `maxBytes`. */
+  shrink(through: LogIndex, maxBytes: number): void {
+    const first = this.windowStart;
+    let index = first;
+    for (; index <= through && this.#releasedBytes > maxBytes; index += 1)
+      this.#releasedBytes -= memoryBytesOf(this.entryAt(index));
+    this.#window.splice(0, index - first);
   }
 
   /** Discards the entries up to `through`, which becomes the base. */
   compact(through: LogIndex): void {
-    const { index } = this.#base;
-    assert(through >= index && through <= this.lastIndex, `cannot compact ${through} of ${this.lastIndex}`);
-    const term = defined(this.termAt(through), "an entry within the log");
-    this.#entries.removeBefore(through + 1);
-    this.#base = { index: through, term };
+    this.#terms.compact(through);
+    this.release(through);
+    this.shrink(through, 0);
   }
 
   /** Discards all entries and continues after `base`. */
   reset(base: SnapshotPosition): void {
-    this.#base = base;
-    this.#lastIndex = base.index;
-    this.#lastTerm = base.term;
-    this.#entries = new EntryList();
+    this.#terms = new TermRuns(base);
+    this.#window = [];
+    this.#releasedIndex = base.index;
+    this.#releasedBytes = 0;
   }
 
   /** Returns whether a log that ends with this entry is at least as up-to-date as this one (Raft §5.4.1). */
@@ -124,6 +136,10 @@ export class Log {
 
   /** Returns the first index after the base whose term is at least `term`, or lastIndex + 1. */
   firstIndexOfTerm(term: Term): LogIndex {
-    return firstWhere(this.#base.index + 1, this.#lastIndex + 1, (index) => this.entryAt(index).term >= term);
+    return this.#terms.firstIndexOfTerm(term);
   }
+}
+
+function memoryBytesOf(entry: Entry): number {
+  return OBJECT_BYTES + entryByteLength(entry);
 }

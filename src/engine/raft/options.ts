@@ -21,6 +21,8 @@ export interface RaftOptions {
   readonly pipelinesOnlyFullBatches?: boolean;
   /** How many committed entries one batch returns. Applying a long log in one go would delay heartbeats. */
   readonly maxCommittedPerBatch: number;
+  /** How much memory a leader spends on entries that are applied and durable, for followers that lag. Absent: the core keeps its whole log in memory, and fetches nothing. */
+  readonly windowBytes?: number;
   /** Returns a random whole number from min to max, both included. */
   readonly randomInt: (min: number, max: number) => number;
 }

@@ -2,16 +2,22 @@ import type { Configuration } from "./configuration.ts";
 import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
+import { TermRuns } from "./term-runs.ts";
+
+/** The log as a start finds it. It reaches at least up to the snapshot. */
+export interface SavedLog {
+  /** The entry before the first one. It is at or before the snapshot. */
+  readonly base: SnapshotPosition;
+  /** Describes the first entries, if they stay on the disk. They are committed. */
+  readonly older?: { readonly terms: TermRuns; readonly configurations: readonly Entry[] };
+  /** The other entries. They include the last one. */
+  readonly entries: readonly Entry[];
+}
 
 /** What a starting server recovered from its disk (Raft figure 2, "Persistent state", and §7). */
 export interface PersistentState {
   readonly hardState: HardState;
-  readonly log: {
-    /** The entry before the first one in `entries`. It is at or before the snapshot. */
-    readonly base: SnapshotPosition;
-    /** Contiguous from base.index + 1, and at least up to the snapshot. */
-    readonly entries: readonly Entry[];
-  };
+  readonly log: SavedLog;
   /** The position of the newest snapshot, or ORIGIN without one. */
   readonly snapshot: SnapshotPosition;
   /** The configuration in the snapshot. Without a snapshot, the one that the server was created with. */
@@ -23,4 +29,21 @@ export interface PersistentState {
   readonly configurationFrom?: LogIndex;
   /** An entry of the log that is known to be committed. */
   readonly commitIndex?: LogIndex;
+}
+
+/** Returns the terms of all entries, in a new object. */
+export function termsOf({ base, older, entries }: SavedLog): TermRuns {
+  const terms = new TermRuns(base);
+  if (older !== undefined) terms.extend(older.terms);
+  for (const { index, term } of entries) terms.append(index, term);
+  return terms;
+}
+
+/** Returns all entries that have a configuration. */
+export function configurationsOf({ older, entries }: SavedLog): readonly Entry[] {
+  return [...(older?.configurations ?? []), ...entries.filter(isConfiguration)];
+}
+
+export function isConfiguration({ payload }: Entry): boolean {
+  return payload.kind === "configuration";
 }

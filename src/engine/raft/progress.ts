@@ -2,6 +2,7 @@ import { assert } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
 import { CatchUp } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
+import type { Fetch } from "./fetches.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
 
 /**
@@ -9,7 +10,7 @@ import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./messa
  *
  * - `probe`: it is not known where the logs differ. The leader sends one AppendEntries at a time, at nextIndex.
  * - `replicate`: the logs match. nextIndex runs ahead of the replies, and several AppendEntries are outstanding.
- * - `snapshot`: the follower needs entries that the leader has discarded. One InstallSnapshot is outstanding.
+ * - `snapshot`: the follower needs entries that the leader cannot fetch. One InstallSnapshot is outstanding.
  *
  *   probe      accepted up to nextIndex - 1 ------------> replicate
  *   replicate  an AppendEntries was refused or lost ----> probe
@@ -29,6 +30,10 @@ export class Progress {
   lastHeartbeat: AppendEntries | null = null;
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #snapshot: InstallSnapshot | null = null;
+  /** The outstanding fetch of its next entries, or null. */
+  fetch: Fetch | null = null;
+  /** The entry whose fetch has failed since the last InstallSnapshot; 0: none. */
+  unreadableIndex: LogIndex = 0;
   /**
    * Send only heartbeats until the next one is due. So a follower that is down, or refuses everything, costs little.
    */
@@ -91,6 +96,7 @@ export class Progress {
   sentSnapshot(request: InstallSnapshot): void {
     this.#enter("snapshot");
     this.#snapshot = request;
+    this.unreadableIndex = 0;
   }
 
   /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */

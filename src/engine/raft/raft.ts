@@ -13,6 +13,7 @@
  *   AppendEntries: the leader, commitIndex           leader.ts
  *   AppendEntries: the receiver                      follower.ts
  *   log compaction, InstallSnapshot                  snapshots.ts
+ *   entries that are only on disk                    fetches.ts
  *   cluster membership changes                       membership.ts, configuration.ts
  *   linearizable reads                               reads.ts, read-rounds.ts
  *   leadership transfer, TimeoutNow                  transfer.ts
@@ -35,6 +36,7 @@ import {
   tickElection,
 } from "./election.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
+import { Replay, shrinkWindow, type Fetch, type FetchedEntries } from "./fetches.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
@@ -43,6 +45,7 @@ import {
   isAtRest,
   mayDelayWrite,
   replicate,
+  sendFetched,
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
@@ -51,7 +54,7 @@ import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
-import { firstLackedIndex, replicatedIndex, successors } from "./reachability.ts";
+import { replicatedIndex, successors } from "./reachability.ts";
 import { read, readIndexFor, type Asker, type ReadResult, serveReads } from "./reads.ts";
 import type { Leader, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -120,6 +123,7 @@ export class Raft {
   #returnedIndex: LogIndex;
   /** An entry that is committed, and not in this log yet. */
   #announced: SnapshotPosition | null = null;
+  readonly #replay = new Replay();
   readonly #disk = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
@@ -307,6 +311,23 @@ export class Raft {
     advanceCommitIndex(this.#state);
   }
 
+  /** Reports that the state machine has the entries up to `index`. */
+  applied(index: LogIndex): void {
+    this.#state.appliedIndex = index;
+  }
+
+  /**
+   * Answers a fetch, which must be the same object that a batch contained. null: its first entry cannot be read. Returns false if
+   * this server cannot go on without that entry.
+   */
+  fetched(fetch: Fetch, fetched: FetchedEntries | null): boolean {
+    if (fetch.follower !== null) sendFetched(this.#state, fetch.follower, fetch, fetched);
+    else if (fetched !== null) this.#replay.fetched(fetch, fetched.entries);
+    // A leader's snapshot may have replaced the log meanwhile.
+    else return fetch.from <= this.#state.log.base.index;
+    return true;
+  }
+
   /**
    * Reports that a snapshot of the applied state after the entry at `snapshot` is complete, under a temporary name. The
    * core discards entries up to `through`, at most snapshot.index, and a write "compact" gives the snapshot its final
@@ -330,10 +351,11 @@ export class Raft {
     return role.kind === "leader" ? replicatedIndex(this.#state, role) : Infinity;
   }
 
-  /** On a leader, the first entry that a follower may lack, also if it was discarded. Otherwise Infinity. */
-  get firstLackedIndex(): LogIndex {
+  /** On a leader, the last entry that each follower holds, or will hold after the snapshot that it is being sent. 0: not known. */
+  get promisedIndexes(): ReadonlyMap<MemberId, LogIndex> {
     const { role } = this.#state;
-    return role.kind === "leader" ? firstLackedIndex(this.#state, role) : Infinity;
+    if (role.kind !== "leader") return new Map();
+    return new Map(Array.from(role.progress, ([id, { promisedIndex }]) => [id, promisedIndex]));
   }
 
   /**
@@ -360,6 +382,7 @@ export class Raft {
   /** Returns the effects of all inputs since the last call. */
   takeBatch(links: Links = PLAIN_LINKS): Batch {
     const state = this.#state;
+    shrinkWindow(state);
     if (state.role.kind === "leader") lead(state, state.role, links);
     const announced = this.#announced;
     this.#announced = null;
@@ -374,14 +397,21 @@ export class Raft {
     if (install !== null) this.#returnedIndex = install.index;
     const isDelayed = state.role.kind === "leader" && mayDelayWrite(state, state.role);
     const persist = isDelayed ? null : state.durability.take();
-    return { requests, replies, events, persist, install, reads, committed: this.#takeCommitted() };
+    const committed = this.#takeCommitted();
+    const { fetches } = state;
+    state.fetches = [];
+    return { requests, replies, events, persist, install, reads, fetches, committed };
   }
 
   #takeCommitted(): readonly Entry[] {
     const { log, commitIndex, options } = this.#state;
     const count = Math.min(commitIndex - this.#returnedIndex, options.maxCommittedPerBatch);
     if (count === 0) return [];
-    const entries = log.slice(this.#returnedIndex + 1, count, options.maxBatchBytes);
+    const from = this.#returnedIndex + 1;
+    const entries =
+      from < log.windowStart
+        ? this.#replay.take(this.#state, from)
+        : log.slice(from, count, options.maxBatchBytes);
     this.#returnedIndex += entries.length;
     return entries;
   }
@@ -397,9 +427,11 @@ export class Raft {
     );
   }
 
-  /** Whether there are committed entries that did not fit into the last batch. */
+  /** Whether the next batch has committed entries that did not fit into the last one, or fetches them. */
   get hasMore(): boolean {
-    return this.#returnedIndex < this.#state.commitIndex;
+    const from = this.#returnedIndex + 1;
+    if (from > this.#state.commitIndex) return false;
+    return from >= this.#state.log.windowStart || this.#replay.isDue(this.#state, from);
   }
 
   /** Returns the term at `index`; 0 at index 0; null for discarded entries and after the last one. */
@@ -407,7 +439,12 @@ export class Raft {
     return this.#state.log.termAt(index);
   }
 
-  /** Returns an entry from firstLogIndex to lastLogIndex. Only for checks and reports. */
+  /** The first entry in memory. It is not after the entry that is applied next, except during the replay after a start. */
+  get windowStart(): LogIndex {
+    return this.#state.log.windowStart;
+  }
+
+  /** Returns an entry from windowStart to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#state.log.entryAt(index);
   }

@@ -31,24 +31,11 @@ export function reachesMajority(
 
 /**
  * Returns the last entry that all reachable followers hold durably, or will hold after the snapshot that they are being sent;
- * Infinity if there are none. Followers that need another snapshot, because the next entry was discarded, do not count.
+ * Infinity if there are none. Followers whose next entry was discarded do not count.
  */
 export function replicatedIndex(state: RaftState, leader: Leader): LogIndex {
   const promised = reachableFollowers(state, leader).map(([, { promisedIndex }]) => promisedIndex);
   return Math.min(...promised.filter((index) => index >= state.log.base.index));
-}
-
-/** So many election timeouts of silence do not cost a follower the entries that are kept for it. */
-export const LOG_PATIENCE = 10;
-
-/** Returns the first entry that a follower may lack, also if it was discarded; Infinity if all have been silent for long. */
-export function firstLackedIndex(state: RaftState, leader: Leader): LogIndex {
-  const sinceTick = state.nowTick - LOG_PATIENCE * state.options.electionTimeoutMaxTicks;
-  let first = Infinity;
-  for (const { lastContactTick, matchIndex } of leader.progress.values()) {
-    if (lastContactTick > sinceTick) first = Math.min(first, matchIndex + 1);
-  }
-  return first;
 }
 
 /**

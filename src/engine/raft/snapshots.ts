@@ -1,8 +1,8 @@
 /**
  * Snapshots (Raft §7 and figure 13). A server discards log entries that a snapshot of its own state replaces. A
- * follower that needs one of the discarded entries gets the leader's newest snapshot instead:
+ * follower that needs an entry which is no longer on the leader's disk gets the leader's newest snapshot instead:
  *
- *   1. The leader sends InstallSnapshot when the entry before nextIndex is gone from its log.
+ *   1. The leader sends InstallSnapshot when it cannot fetch the entry at nextIndex (fetches.ts).
  *   2. The follower ignores a snapshot of which it has committed everything. If its log already holds the snapshot's
  *      last entry, it only advances its commitIndex. Otherwise the snapshot replaces its state and its whole log.
  *   3. Once that is durable, the follower replies, and the leader continues with AppendEntries after the snapshot. If
@@ -36,9 +36,11 @@ export function compact(
   return true;
 }
 
-/** Returns whether the entry before nextIndex was discarded, so that AppendEntries cannot name its term. */
-export function needsSnapshot(state: RaftState, { nextIndex }: Progress): boolean {
-  return nextIndex <= state.log.base.index;
+/** Returns whether the snapshot must take the place of the next entries. An empty follower gets it in any case, because the log has every write ever made. */
+export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
+  const { nextIndex, unreadableIndex } = progress;
+  if (nextIndex === unreadableIndex) return nextIndex <= snapshot.index;
+  return nextIndex <= log.base.index && (nextIndex === 1 || options.windowBytes === undefined);
 }
 
 export function sendSnapshot(state: RaftState, to: MemberId, progress: Progress): void {

@@ -5,6 +5,7 @@ import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
+import type { Fetch } from "./fetches.ts";
 import { Log } from "./log.ts";
 import type { Reply, Request } from "./message.ts";
 import type { RaftOptions } from "./options.ts";
@@ -51,6 +52,8 @@ export class RaftState {
   #electionTimeoutTicks = 0;
 
   role: Role = { kind: "follower", leaderId: null };
+  /** As the driver has last reported it. */
+  appliedIndex: LogIndex;
   /** Ticks since the server started. */
   nowTick = 0;
   electionElapsedTicks = 0;
@@ -65,6 +68,7 @@ export class RaftState {
   requests: OutgoingRequest[] = [];
   replies: OutgoingReply[] = [];
   reads: ReadOutcome[] = [];
+  fetches: Fetch[] = [];
   events: RaftEvent[] = [];
   toInstall: SnapshotPosition | null = null;
   #pendingReplies: PendingReply[] = [];
@@ -72,7 +76,7 @@ export class RaftState {
   constructor(options: RaftOptions, recovered: PersistentState) {
     const { hardState, log, snapshot } = recovered;
     this.options = options;
-    this.log = new Log(log.base, log.entries);
+    this.log = new Log(log);
     this.durability = new Durability(this.log.lastIndex);
     this.configurations = new ConfigurationHistory(recovered);
     const { currentTerm, votedFor, ...abstention } = hardState;
@@ -81,6 +85,7 @@ export class RaftState {
     this.#abstention = abstention;
     this.#snapshot = snapshot;
     this.#commitIndex = snapshot.index;
+    this.appliedIndex = snapshot.index;
     assert(this.log.lastTerm <= this.#currentTerm, "the log is ahead of the saved term");
     assert(this.log.base.index <= snapshot.index, "entries are missing between the snapshot and the log");
     assert(
@@ -88,6 +93,7 @@ export class RaftState {
       "the log does not hold the entry of its snapshot",
     );
     this.commitTo(recovered.commitIndex ?? 0);
+    assert(this.log.windowStart <= this.#commitIndex + 1, "entries that may be truncated are in memory");
     this.resetElectionTimer();
     // The only voter has no leader to wait for, and stands at its first tick.
     if (this.isVoter && this.configurations.voters.length === 1)

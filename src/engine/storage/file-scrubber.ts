@@ -10,7 +10,7 @@
  */
 import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
-import { lastIndexOf, type DiskLog } from "./log/disk-log.ts";
+import type { DiskLog } from "./log/disk-log.ts";
 import { hasIntactHeader, MAX_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
 import { keepWhileRunning } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
@@ -112,7 +112,7 @@ export class FileScrubber {
     return this.#report({
       what: "log",
       path: `${directory}/${logFile.name}`,
-      through: () => lastIndexOf(logFile),
+      through: () => logFile.terms.lastIndex,
       isReplaced: () => !log.logFiles.includes(logFile),
     });
   }
@@ -198,7 +198,7 @@ export class FileScrubber {
       if (!(await this.#passes(`${directory}/${name}`, 0, MAX_HEADER_BYTES, hasIntactHeader)))
         await log.damaged(logFile);
       for (let from = firstIndex; log.logFiles.includes(logFile);) {
-        const through = Math.min(lastIndex, lastIndexOf(logFile), log.writtenIndex);
+        const through = Math.min(lastIndex, logFile.terms.lastIndex, log.writtenIndex);
         if (from > through) break;
         const read = await log.read(from, { through, maxEntries: PIECE_ENTRIES, maxBytes: PIECE_BYTES });
         if (read === null) break;

@@ -33,6 +33,12 @@ export function needsReplacement(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code !== "diskFull" && faultOf(error).kind !== "foreign";
 }
 
+/** Returns null for an error after which a file needs a replacement, and throws any other. */
+export function nullIfUnreadable(error: unknown): null {
+  if (needsReplacement(error)) return null;
+  throw error;
+}
+
 /** Resolves to false if `read` finds that a file needs a replacement. Rejects with its other errors. */
 export async function succeeds(read: () => Promise<unknown>): Promise<boolean> {
   const outcome = await outcomeOf(read);

@@ -28,12 +28,13 @@ import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from 
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
-import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
+import type { EntryLimits, FetchedEntries } from "../raft/fetches.ts";
 import type { EndMark } from "./log/end-mark.ts";
 import type { SpareCopies } from "./rebuild/spare-copies.ts";
 import type { ValueName, Copy } from "../kv/damaged-values.ts";
-import { renameOver, removeFile } from "./fs/removal.ts";
-import type { LingeringFiles } from "./copies/lingering-files.ts";
+import { renameOver } from "./fs/removal.ts";
+import { ReadBack } from "./retention/read-back.ts";
+import type { ReplacedFiles } from "./retention/replaced-files.ts";
 
 const WRITES_PER_CHECK = 16;
 
@@ -67,7 +68,7 @@ export interface StorageParts {
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
   readonly valueFiles: ValueFiles;
-  readonly lingering?: LingeringFiles | undefined;
+  readonly replacedFiles: ReplacedFiles;
   readonly lock: Lock;
 }
 
@@ -76,6 +77,7 @@ export class RunningStorage implements Storage {
   readonly fileScrubber: FileScrubber;
   readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
+  readonly #readBack: ReadBack;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished, until it is in use. */
   #prepared: Finished | null = null;
@@ -88,7 +90,9 @@ export class RunningStorage implements Storage {
   constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
     this.#parts = parts;
-    this.#scrubber = new Scrubber(parts.fs, (path, error) => parts.valueFiles.reportDamage(path, error));
+    const onError = (path: string, error: unknown): boolean => parts.valueFiles.reportDamage(path, error);
+    this.#scrubber = new Scrubber(parts.fs, onError);
+    this.#readBack = new ReadBack(parts.fs, onError);
     this.#snapshot = snapshot === null || name === null ? null : { ...snapshotOf(snapshot, segments), name };
     this.fileScrubber = new FileScrubber({
       ...parts,
@@ -112,21 +116,15 @@ export class RunningStorage implements Storage {
     return this.#parts.log.byteLength;
   }
 
-  get keepsLog(): boolean {
-    return this.#parts.log.kept.logFiles.length > 0;
+  get replacedFiles(): ReplacedFiles {
+    return this.#parts.replacedFiles;
   }
 
-  keepLog(from: LogIndex, forAgent?: LogClaim): Promise<void> {
-    const snapshot = this.#snapshot;
-    const isCheckpoint = snapshot !== null && snapshot.segments !== null;
-    return this.#parts.log.kept.keep(
-      isCheckpoint ? from : Infinity,
-      snapshot?.info.totalBytes ?? 0,
-      forAgent,
-    );
+  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex {
+    return this.#parts.log.firstIndexWithin(index, maxBytes);
   }
 
-  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
+  readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
     return this.#parts.log.read(from, limits);
   }
 
@@ -147,6 +145,18 @@ export class RunningStorage implements Storage {
     if (snapshot === null) return true;
     const release = this.#parts.valueFiles.hold(snapshot.numbers);
     return this.#scrubber.step(this.#segmentFilesOf(snapshot)).finally(release);
+  }
+
+  get hasDamagedValues(): boolean {
+    return this.#parts.valueFiles.hasDamage;
+  }
+
+  async readBack(): Promise<LogIndex | null> {
+    const snapshot = this.#snapshot;
+    if (snapshot === null) return 0;
+    const release = this.#parts.valueFiles.hold(snapshot.numbers);
+    const isDone = await this.#readBack.step(this.#segmentFilesOf(snapshot)).finally(release);
+    return isDone ? snapshot.info.position.index : null;
   }
 
   async persist({ hardState, writes }: Persist): Promise<void> {
@@ -263,10 +273,10 @@ export class RunningStorage implements Storage {
   }
 
   #release(): Promise<void> {
-    const { log, lingering, endMark, lock } = this.#parts;
+    const { log, replacedFiles, endMark, lock } = this.#parts;
     return log
       .close()
-      .finally(() => lingering?.close())
+      .finally(() => replacedFiles.close())
       .finally(() => endMark.close())
       .finally(() => lock.release());
   }
@@ -350,7 +360,7 @@ export class RunningStorage implements Storage {
     position: SnapshotPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncNamed) => Promise<void>,
   ): Promise<void> {
-    const { retryingFs, directory, valueFiles, lingering } = this.#parts;
+    const { retryingFs, directory, valueFiles, replacedFiles } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
     const { info, segments, numbers } = snapshot;
     assert(
@@ -371,10 +381,8 @@ export class RunningStorage implements Storage {
     valueFiles.named(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});
-    if (lingering !== undefined) lingering.dataBytes = info.totalBytes;
     if (previous === null) return;
-    const replaced = `${directory}/${previous.name}`;
-    await (lingering?.remove(replaced) ?? removeFile(retryingFs, replaced, "covered"));
+    await replacedFiles.add("checkpoint", `${directory}/${previous.name}`, previous.file.size);
   }
 
   /**

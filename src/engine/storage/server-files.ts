@@ -46,6 +46,11 @@ export function logFileName(firstIndex: LogIndex): string {
   return `log-${String(firstIndex).padStart(16, "0")}.bin`;
 }
 
+/** Reverses `logFileName`. */
+export function firstIndexOfLogFile(name: string): LogIndex {
+  return Number.parseInt(name.slice("log-".length), 10);
+}
+
 /** Returns the name of the snapshot that covers the log up to `index`, and follows the one called `previous`. */
 export function snapshotName(index: LogIndex, previous: string | null = null): string {
   const [, previousIndex, repetition = "1"] = SNAPSHOT_NAME.exec(previous ?? "") ?? [];

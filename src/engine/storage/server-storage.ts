@@ -24,7 +24,7 @@
  *   create     the directories, the snapshot if there is one, the state file
  *   persist    term and vote, then the changes of the log in order, one sync, and the mark. Nothing is acknowledged before that.
  *     append, truncate    see disk-log.ts
- *     compact             sync the log, rename the snapshot, name it and the remaining log, delete the one before it and the old log files
+ *     compact             sync the log, rename the snapshot, name it and the remaining log, retire the one before it and the old log files (retention/)
  *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
  *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
  *   force      see forced-cluster.ts
@@ -32,7 +32,7 @@
  *
  * What a crash leaves, and what the next start does:
  *   server_<i>.json.tmp                            ignore it: the next change replaces it
- *   files that the state file does not name        delete them, or set them aside (left-overs.ts)
+ *   files that the state file does not name        delete them, or set them aside (left-overs.ts). Old log files may stay (retention/)
  *   a value segment longer than its checkpoint says   cut it: the log has the rest
  *   a torn write at the end of the last log file   cut it off: it was not acknowledged
  *   a server without a state file                  refuse: it was being created or erased
@@ -57,6 +57,7 @@ import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { MemberId } from "../raft/entry.ts";
+import { isConfiguration } from "../raft/persistent-state.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
@@ -65,7 +66,7 @@ import { type FileSystem, type Lock, orClose } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
 import { retryingFileSystem, type WhenFull } from "./fs/retrying-file-system.ts";
-import type { Reserve } from "./fs/reserve.ts";
+import { lacksDescriptors, type Reserve } from "./fs/reserve.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions, type LogParts } from "./log/disk-log.ts";
@@ -95,6 +96,8 @@ import { EndMark } from "./log/end-mark.ts";
 import { SpareCopies } from "./rebuild/spare-copies.ts";
 import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts";
 import { clearLeftOvers } from "./recovery/left-overs.ts";
+import { loadWindow } from "./recovery/log-window.ts";
+import { ReplacedFiles } from "./retention/replaced-files.ts";
 import type { Identity } from "./identity.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
@@ -124,6 +127,8 @@ export interface OpenOptions extends LogOptions {
   readonly whenFull?: WhenFull;
   /** Every write draws on it before it finds the disk full. */
   readonly reserve?: Reserve;
+  /** How much of the committed log `recovered` has in memory, at its end. Absent: all. */
+  readonly windowBytes?: number;
 }
 
 /**
@@ -170,7 +175,7 @@ export async function openServerStorage(
   options: OpenOptions = {},
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
-  const { reserve, lingering } = options;
+  const { reserve, windowBytes = Infinity } = options;
   const fs = reserve?.backing(plainFs) ?? plainFs;
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
@@ -184,37 +189,41 @@ export async function openServerStorage(
       log: found,
       leftOvers,
       repairs,
-    } = await readServer(fs, files, serverId, undefined, true);
+    } = await readServer(fs, files, serverId, undefined, true, isConfiguration);
+    const replacedFiles = new ReplacedFiles(fs, files.directory, state.identity);
     valueFiles = new ValueFiles(
       fs,
       files.directory,
       segments,
       (names) => setAside(fs, files, names),
-      lingering,
+      replacedFiles,
     );
     const { identity, hardState } = state;
-    // A start does not wait for disk space: the caller learns of it.
+    // A start does not wait for disk space: it gives up the held files, or the caller learns of it.
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: WhenFull = async (error) => {
       if (reserve !== undefined && (await reserve.draw(error))) return;
+      if (!isOpen && !replacedFiles.isEmpty && !lacksDescriptors(error)) return replacedFiles.sweep();
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     };
     const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
-    await clearLeftOvers(fs, files, leftOvers);
+    await clearLeftOvers(fs, files, await replacedFiles.adopt(leftOvers, found.base));
     await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
-    const known = await commitFiles.take(found);
+    const known = await commitFiles.take(found.terms);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
     const saveNames: LogParts["saveNames"] = (log, syncNamed) => stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
-      { fs: retryingFs, readingFs: fs, directory, owner: identity, saveNames },
+      { fs: retryingFs, readingFs: fs, directory, owner: identity, replaced: replacedFiles, saveNames },
       found,
       options,
     );
+    const commitIndex = Math.max(known.committed?.index ?? 0, snapshot?.info.position.index ?? 0);
+    const saved = await orClose(log, () => loadWindow(log, directory, found, commitIndex, windowBytes));
     const endMark = await orClose(log, () =>
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
@@ -223,20 +232,19 @@ export async function openServerStorage(
     await orClose(log, () => orClose(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
-    const { base, entries } = found;
     return {
       storage: new RunningStorage({
         ...parts,
         commitFiles,
         endMark,
-        lingering,
+        replacedFiles,
         spareCopies: new SpareCopies(plainFs, files, false),
       }),
       recovered: {
         identity,
         hardState,
         snapshot,
-        log: { base, entries },
+        log: saved,
         repairs: [...converted, ...repairs],
         ...known,
       },

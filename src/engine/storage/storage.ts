@@ -2,7 +2,9 @@ import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Persist } from "../raft/batch.ts";
-import type { Entry, LogIndex } from "../raft/entry.ts";
+import type { LogIndex } from "../raft/entry.ts";
+import type { EntryLimits, FetchedEntries } from "../raft/fetches.ts";
+import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
@@ -10,7 +12,7 @@ import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import type { FileSum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
-import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
+import type { ReplacedFiles } from "./retention/replaced-files.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
 import type { ValueName, Copy } from "../kv/damaged-values.ts";
 import type { Identity } from "./identity.ts";
@@ -39,12 +41,7 @@ export interface Recovered {
   readonly hardState: HardState;
   /** null: the state begins empty. */
   readonly snapshot: SnapshotContent | null;
-  /** It begins at or before the entry after the snapshot, and ends at or after the last entry that the snapshot covers. */
-  readonly log: {
-    /** The entry before the first one. */
-    readonly base: SnapshotPosition;
-    readonly entries: readonly Entry[];
-  };
+  readonly log: SavedLog;
   /** What `saveCommitted` has left, if the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** What the start has changed, for example a torn write that it cut off; one line each. */
@@ -86,15 +83,15 @@ export interface Storage {
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
   /** About the size of the log's files. They may begin with discarded entries. */
   readonly logBytes: number;
-  /** Whether `keepLog` keeps any file. */
-  readonly keepsLog: boolean;
+  /** Returns the first entry from which on the log up to `index` takes at most `maxBytes` in its files. */
+  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex;
   /**
-   * Keeps the files of entries from `from` on when a checkpoint replaces them, as long as they are smaller than the checkpoint.
-   * Infinity: none. Keeps those of `forAgent`, too. Rejects with RaftKvError "io".
+   * Reads durable entries from the log, or from the replaced files before it. Resolves to null if they are damaged, or no file has the
+   * first one. Rejects with RaftKvError "diskFull" if there is no free file descriptor.
    */
-  keepLog(from: LogIndex, forAgent?: LogClaim): Promise<void>;
-  /** Reads entries that the snapshot in use covers. Resolves to null if no file has the first one. Rejects with RaftKvError. */
-  readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
+  readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null>;
+  /** The files that a checkpoint has replaced, and that are not deleted yet. Absent: there are none. */
+  readonly replacedFiles?: ReplacedFiles | undefined;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
   spill(segments: SegmentSet): Promise<void>;
   /**
@@ -106,6 +103,13 @@ export interface Storage {
   spareCopy(name: ValueName): Copy;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
+  /** Whether a segment is damaged that the store or the checkpoint in use has. */
+  readonly hasDamagedValues: boolean;
+  /**
+   * Checks the next piece of the segments that this process has not read back yet. Resolves to the index of the checkpoint in use if
+   * that has no more such bytes, and otherwise to null. Rejects with RaftKvError.
+   */
+  readBack(): Promise<LogIndex | null>;
   /** For the other files. Absent: there are none. */
   readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */

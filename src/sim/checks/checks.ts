@@ -13,6 +13,7 @@ import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
+import type { Node } from "../../engine/node/node.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { AppliedOnce } from "./applied-once.ts";
 import { ClientAnswers } from "./client-answers.ts";
@@ -24,7 +25,7 @@ import { ExpectedDisk } from "./expected-disk.ts";
 import { LeaderCompleteness } from "./raft/leader-completeness.ts";
 import { LeadershipTransfer } from "./raft/leadership-transfer.ts";
 import { LeaseTimes } from "./lease-times.ts";
-import { LogMatching } from "./raft/log-matching.ts";
+import { isSameEntry, LogMatching } from "./raft/log-matching.ts";
 import { MembershipAnswers } from "./raft/membership-answers.ts";
 import { MembershipRules } from "./raft/membership.ts";
 import {
@@ -104,7 +105,7 @@ export class Checks {
       return "rejoined";
     }
     this.diskOf(id).rebuilt(hardState, snapshot?.info.position);
-    const isCut = log.base.index + log.entries.length < this.diskOf(id).lastIndex;
+    const isCut = (log.entries.at(-1) ?? log.base).index < this.diskOf(id).lastIndex;
     if (isCut && this.#isVouchedFor(id)) this.diskOf(id).lostLogEnd();
     return "rebuilt";
   }
@@ -212,6 +213,31 @@ export class Checks {
       if (index >= status.firstLogIndex) this.#committedEntry(node.entryAt(index), status);
     }
     this.#membership.stepped(before, status);
+  }
+
+  /** S7: server `id` has read an entry from a log file, for a follower, an archive or its own state. */
+  readFromDisk(id: MemberId, entry: Entry): void {
+    const known = this.committed.entryAt(entry.index);
+    check("Log Matching", known?.term === entry.term && isSameEntry(known, entry), () => {
+      return `server ${id} reads entry ${entry.index} of term ${entry.term} from its disk, which is not the committed one`;
+    });
+  }
+
+  /** Returns a view of the node's whole log. The entries that have left its memory are committed, and checked when they are read. */
+  wholeLogOf(node: ObservedNode & Pick<Node, "windowStart">): ObservedNode {
+    return {
+      status: () => node.status(),
+      termAt: (index) => node.termAt(index),
+      entryAt: (index) => {
+        if (index >= node.windowStart) return node.entryAt(index);
+        const known = this.committed.entryAt(index);
+        if (known?.term === node.termAt(index)) return known;
+        throw new Violation(
+          "Log Matching",
+          `entry ${index} has left the memory of server ${node.status().id}, but is not committed`,
+        );
+      },
+    };
   }
 
   #committedEntry(entry: Entry, { id, currentTerm }: RaftStatus): void {

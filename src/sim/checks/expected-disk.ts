@@ -1,6 +1,7 @@
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
+import { termsOf } from "../../engine/raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
@@ -145,8 +146,9 @@ export class ExpectedDisk {
    */
   recovered(found: Recovered, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
-    const { base, entries } = log;
-    if (this.#hasLostLogEnd) this.#truncate(base.index + entries.length);
+    const { base } = log;
+    const terms = termsOf(log);
+    if (this.#hasLostLogEnd) this.#truncate(terms.lastIndex);
     this.#hasLostLogEnd = false;
     this.checkRecovery(found, damaged);
     this.#hardState = hardState;
@@ -154,15 +156,18 @@ export class ExpectedDisk {
     this.#installing = null;
     this.#replaceBySnapshot(base);
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
-    for (const { term } of entries) this.#terms.push(term);
-    for (const entry of entries) this.#remember(entry);
+    for (let index = base.index + 1; index <= terms.lastIndex; index += 1) {
+      const term = terms.termAt(index) ?? UNKNOWN_TERM;
+      this.#terms.push(term);
+      this.#remember({ index, term });
+    }
   }
 
   /**
    * Checks that a start finds everything that was durable, with no gap between snapshot and log (P1, S1, S2). If the files
    * were damaged, the newest snapshot may be missing, as long as the log holds all its entries.
    */
-  checkRecovery({ hardState, snapshot, log: { base, entries } }: Recovered, damaged: boolean): void {
+  checkRecovery({ hardState, snapshot, log }: Recovered, damaged: boolean): void {
     const isKnown = [this.#hardState, this.#requestedHardState].some((each) => isSame(each, hardState));
     check("Recovery", isKnown, () => {
       return `term and vote were ${JSON.stringify(this.#hardState)}, recovered: ${JSON.stringify(hardState)}`;
@@ -171,11 +176,12 @@ export class ExpectedDisk {
     check("Recovery", damaged || snapshotIndex >= this.#snapshotIndex, () => {
       return `snapshot ${this.#snapshotIndex} was durable, recovered: ${snapshotIndex}`;
     });
-    const lastIndex = base.index + entries.length;
+    const terms = termsOf(log);
+    const { base, lastIndex } = terms;
     check("Recovery", base.index <= snapshotIndex && snapshotIndex <= lastIndex, () => {
       return `gap between snapshot ${snapshotIndex} and the log from ${base.index + 1} to ${lastIndex}`;
     });
-    this.#checkEntries(snapshotIndex, (index) => entries[index - base.index - 1]?.term);
+    this.#checkEntries(snapshotIndex, (index) => terms.termAt(index) ?? undefined);
   }
 
   /** Checks that every durable entry after the snapshot was recovered. */

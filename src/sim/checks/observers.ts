@@ -155,13 +155,16 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     get logBytes() {
       return storage.logBytes;
     },
-    get keepsLog() {
-      return storage.keepsLog;
+    get hasDamagedValues() {
+      return storage.hasDamagedValues;
     },
-    keepLog: (from, forAgent) => storage.keepLog(from, forAgent),
+    replacedFiles: storage.replacedFiles,
+    firstIndexWithin: (index, maxBytes) => storage.firstIndexWithin(index, maxBytes),
+    readBack: () => storage.readBack(),
     readLog: async (from, limits) => {
       const read = await storage.readLog(from, limits);
-      if (read !== null) faults.count("oldEntriesSent");
+      if (read !== null && from < node().status().firstLogIndex) faults.count("oldEntriesSent");
+      for (const entry of read?.entries ?? []) checks.readFromDisk(id, entry);
       return read;
     },
     spill: (segments) => storage.spill(segments),

@@ -154,7 +154,8 @@ export const restoreOldState: Damage = (parts) => {
   const content = runNow(() => readServer(disk.files, files, serverId).catch(() => null));
   if (content === null || content.state.log.length < 2) return null;
   const { state, log } = content;
-  if (log.logFiles.at(-1)?.terms.at(-1) !== state.hardState.currentTerm) return null;
+  const last = log.logFiles.at(-1);
+  if (last?.terms.lastTerm !== state.hardState.currentTerm || last.offsets.length === 0) return null;
   return changeFile(parts, files.stateFile, () => {
     const changed = encodeStateFile({ ...state, log: state.log.slice(0, -1) });
     return { what: "is an older copy", changed };

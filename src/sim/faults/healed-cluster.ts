@@ -253,8 +253,8 @@ export class HealedCluster {
     const { network, disk, snapshot, maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
     const bytes = Math.max(...servers.map(({ snapshotBytes }) => snapshotBytes));
     const entries = Math.max(...servers.map(({ node }) => node?.status().lastLogIndex ?? 0));
-    // A leader sends entries from its disk one message at a time, whatever `maxInflight` is.
-    const onDisk = Math.max(0, (this.leader?.node.status().firstLogIndex ?? 0) - 1);
+    // Entries that have left the leader's memory are read one message at a time, whatever `maxInflight` is.
+    const onDisk = Math.max(0, (this.leader?.node.windowStart ?? 0) - 1);
     const roundTrips = (onDisk + (entries - onDisk) / maxInflight) / maxBatchEntries;
     const messages = bytes / snapshot.maxChunkBytes + roundTrips;
     const segments = Math.max(...servers.map(({ disk }) => disk.usedBytes)) / maxSegmentBytes;

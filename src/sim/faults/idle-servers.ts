@@ -16,7 +16,7 @@ import type { PutCommand } from "../../engine/kv/commands/command.ts";
 import type { SnapshotChunk } from "../../engine/node/peer-message.ts";
 import { MAX_WAITING_CHUNKS } from "../../engine/node/snapshots/snapshot-receiver.ts";
 import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
-import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { check } from "../checks/violation.ts";
 import { STATE_DIRECTORY } from "../world/disk.ts";
@@ -110,6 +110,7 @@ function checkLogLengths(healed: HealedCluster): void {
 /**
  * Every file of a server must be valid and in use. Others would fill the disk until the next start deletes them. Open are the last
  * segment of the log, the values of each value segment, and a snapshot with one of its segments for each member that does not run.
+ * The leader may hold old log files for such a member.
  */
 function checkFiles(healed: HealedCluster): void {
   const transfers = healed.configuration.length - healed.members.length;
@@ -123,13 +124,21 @@ function checkFiles(healed: HealedCluster): void {
       const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
       // The log and the mark of its end are always open.
       const maxOpenFiles = 2 + segments.length + 2 * appended.length + 2 * transfers;
+      const heldBytes = state.storage.replacedFiles?.logBytesFrom(1) ?? 0;
+      const budgetBytes = Math.max(
+        healed.cluster.settings.heldBytes,
+        state.storage.snapshotInfo?.totalBytes ?? 0,
+      );
+      const mayHoldLog = transfers > 0 && state.node.status().role === "leader" && heldBytes <= budgetBytes;
       const valueFiles = valueFilePaths(disk, id).length;
       return [
         ...(disk.openFiles > maxOpenFiles ? [`${disk.openFiles} open files of server ${id}`] : []),
         ...(valueFiles > 2 * segments.length
           ? [`${valueFiles} files for ${segments.length} segments of server ${id}`]
           : []),
-        ...(content?.leftOvers.names ?? []).filter((name) => !isValueFile(name)),
+        ...(content?.leftOvers.names ?? []).filter(
+          (name) => !isValueFile(name) && !(mayHoldLog && isLogFile(name)),
+        ),
       ];
     });
   let needless = repeatWhileAny(healed, findNeedless);

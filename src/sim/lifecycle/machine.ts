@@ -193,7 +193,8 @@ export class Machine {
     const system = { ...simulated.system, ...this.system };
     const createEngine: typeof system.createEngine = (parts) => {
       if (this.checksObligations) drive.volume.obligations.resume(host, parts.recovered, parts.storage);
-      return system.createEngine(parts);
+      const { windowBytes } = this.#network.environment.settings;
+      return system.createEngine({ ...parts, raftOptions: { ...parts.raftOptions, windowBytes } });
     };
     return {
       ...simulated,

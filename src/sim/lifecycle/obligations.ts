@@ -7,6 +7,7 @@
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
+import { termsOf } from "../../engine/raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
@@ -61,7 +62,9 @@ export class Obligations {
     this.hasLostPower = false;
     this.#identity = identity;
     this.#hardState = hardState;
-    this.#log = [log.base, ...log.entries];
+    const terms = termsOf(log);
+    const indexes = Array.from({ length: end.index + 1 - log.base.index }, (_, at) => log.base.index + at);
+    this.#log = indexes.map((index) => ({ index, term: terms.termAt(index) ?? 0 }));
     const persist = storage.persist.bind(storage);
     storage.persist = (changes) => this.#record(changes, persist);
   }
@@ -102,8 +105,9 @@ export class Obligations {
     const covered = snapshot?.info.position ?? ORIGIN;
     // A snapshot has only committed entries, so it may replace a log that contradicts it.
     if (this.#log.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
+    const terms = termsOf(log);
     const lost = this.#log.findLast(
-      ({ index, term }) => index > covered.index && log.entries[index - log.base.index - 1]?.term !== term,
+      ({ index, term }) => index > covered.index && terms.termAt(index) !== term,
     );
     if (lost === undefined) return;
     check("Nothing is forgotten", abstainsFor(hardState, lost), () => {

@@ -35,7 +35,7 @@ export function recordSimulation(seed: number, settings: SimulationSettings): Si
   };
 }
 
-function addCluster(recorder: Recorder, { timeline, servers, network }: SimCluster): void {
+function addCluster(recorder: Recorder, { timeline, servers, network, checks }: SimCluster): void {
   recorder.recording.end = timeline.nowUs / 1000;
   for (const { id, node, isPaused } of servers) {
     if (node === null) {
@@ -43,7 +43,7 @@ function addCluster(recorder: Recorder, { timeline, servers, network }: SimClust
       continue;
     }
     const state = stateOf(node.status());
-    recorder.addServer(isPaused ? { ...state, remark: "paused" } : state, (index) => node.entryAt(index));
+    recorder.addServer(isPaused ? { ...state, remark: "paused" } : state, checks.wholeLogOf(node).entryAt);
   }
   recorder.addCuts((from, to) => network.connects(from, to));
 }

@@ -35,6 +35,7 @@ export function nodeOptions(
   | "tickMs"
   | "limits"
   | "snapshots"
+  | "holds"
   | "config"
   | "routerId"
   | "corruptCheckMs"
@@ -61,9 +62,11 @@ export function nodeOptions(
       maxInflight,
       pipelinesOnlyFullBatches: pipelinesOnlyFullBatches(settings),
       maxCommittedPerBatch: maxBatchEntries,
+      windowBytes: settings.windowBytes,
       randomInt: (min, max) => random.int(min, max),
     },
     limits: LIMITS,
+    holds: { budgetBytes: settings.heldBytes, copyMs: 0 },
     config,
     routerId: FIRST_ROUTER_ID + random.int(0, 2 ** 24) * 2 ** 24 + random.int(0, 2 ** 24 - 1),
     corruptCheckMs: 2000,

@@ -225,6 +225,7 @@ export class SimServer implements Endpoint {
     const reserved = unitBytes === null ? {} : { reserve: new Reserve(fs, directory, freeBytes, unitBytes) };
     const options = {
       ...reserved,
+      windowBytes: this.#parts.settings.windowBytes,
       maxLogFileBytes: Math.min(this.#parts.settings.maxSegmentBytes, (unitBytes ?? Infinity) / 4),
       whenFull: (error: RaftKvError) => diskSpace.whenFull(error),
     };
@@ -255,7 +256,7 @@ export class SimServer implements Endpoint {
       storage: observeStorage(storage, {
         id: this.id,
         checks,
-        node: () => engine.node,
+        node: () => checks.wholeLogOf(engine.node),
         faults: this.#parts.faults,
         files: serverFiles(STATE_DIRECTORY, this.id),
         durableFiles: () => (this.isDamaged ? null : this.disk.filesAfterPowerLoss),

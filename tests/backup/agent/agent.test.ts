@@ -94,14 +94,14 @@ longTest(
     for (const id of IDS) expect(cluster.member(id).node.feed.archive.lagMs).toBeWithin(1900, 2001);
     cluster.kill(0);
     await cluster.write(2000);
-    expect(cluster.member().storage.keepsLog).toBe(true);
+    expect(cluster.member().storage.replacedFiles?.isEmpty).toBe(false);
     cluster.startAgent();
     await cluster.untilArchived();
     await expectComplete(cluster);
     // The dead agent counts for half a minute.
     await cluster.clock.advance(30_000);
     await cluster.pass(500);
-    expect(cluster.member(2).storage.keepsLog).toBe(false);
+    expect(cluster.member(2).storage.replacedFiles?.isEmpty).toBe(true);
   },
 );
 
@@ -110,7 +110,7 @@ longTest("members give up the log before their disks are full, and the gap is re
   agent.kill();
   for (const id of IDS) cluster.member(id).diskSpace.availableBytes = 1500;
   await cluster.write(4000);
-  expect(IDS.map((id) => cluster.member(id).storage.keepsLog)).toEqual([false, false, false]);
+  expect(IDS.map((id) => cluster.member(id).storage.replacedFiles?.isEmpty)).toEqual([true, true, true]);
   cluster.startAgent();
   await cluster.untilArchived();
   const { spans, gaps } = await cluster.catalogue();

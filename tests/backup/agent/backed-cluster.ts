@@ -121,7 +121,7 @@ export class BackedCluster {
     this.#disk(id).crash();
     const clock = new Process(this.clock);
     const diskSpace = new DiskSpace(clock);
-    const options = { whenFull: async () => {}, maxLogFileBytes: 1000 };
+    const options = { whenFull: async () => {}, maxLogFileBytes: 1000, windowBytes: 0 };
     const { storage, recovered } = await openServerStorage(this.#disk(id).mount(), "state", id, options);
     const machine = new KvStateMachine();
     const node = new Node({
@@ -134,6 +134,7 @@ export class BackedCluster {
         maxBatchBytes: 1_000_000,
         maxInflight: 4,
         maxCommittedPerBatch: 50,
+        windowBytes: 0,
         randomInt: (min, max) => Math.min(max, min + id * 2),
       },
       tickMs: 50,

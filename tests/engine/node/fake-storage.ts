@@ -4,7 +4,7 @@ import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { Persist } from "../../../src/engine/raft/batch.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
-import type { Entry, MemberId } from "../../../src/engine/raft/entry.ts";
+import { entryByteLength, type Entry, type MemberId } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type {
@@ -31,7 +31,7 @@ interface SnapshotFile {
 /** A storage in memory whose delays and failures a test can set. */
 export class FakeStorage implements Storage {
   logBytes = 0;
-  keepsLog = false;
+  hasDamagedValues = false;
   readonly persists: Persist[] = [];
   hardState: HardState = INITIAL_HARD_STATE;
   base: SnapshotPosition = ORIGIN;
@@ -70,10 +70,18 @@ export class FakeStorage implements Storage {
     return { size: this.snapshot.bytes.length - segments.length, hasKeys: segments === "null" };
   }
 
-  async keepLog(_from: number): Promise<void> {}
+  firstIndexWithin(index: number, maxBytes: number): number {
+    const newestFirst = this.entries.filter((entry) => entry.index <= index).toReversed();
+    let bytes = 0;
+    return (newestFirst.find((entry) => (bytes += entryByteLength(entry)) > maxBytes) ?? this.base).index + 1;
+  }
 
   async readLog(): ReturnType<Storage["readLog"]> {
     return null;
+  }
+
+  async readBack(): Promise<number> {
+    return this.snapshotInfo?.position.index ?? 0;
   }
 
   async writeBack(): Promise<void> {}

@@ -9,7 +9,7 @@ import { entriesOf, logOf } from "./raft-values.ts";
 
 /** A log that was never compacted. */
 function logFrom(entries: readonly Entry[]): Log {
-  return new Log(ORIGIN, entries);
+  return new Log({ base: ORIGIN, entries });
 }
 
 /** Ascending terms. */
@@ -152,5 +152,6 @@ test("it is an error to ask for an entry that was discarded, or that is not ther
   const log = logFrom(logOf(1, 1, 2));
   log.compact(2);
   expect(log.entryAt(3).term).toBe(2);
-  for (const index of [2, 4]) expect(() => log.entryAt(index)).toThrow(`no entry ${index} in a log of 3..3`);
+  for (const index of [2, 4])
+    expect(() => log.entryAt(index)).toThrow(`no entry ${index} in a window of 3..3`);
 });

@@ -6,7 +6,6 @@ import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine, type CommandResult } from "../../../src/engine/kv/state-machine.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
-import type { LingeringFiles } from "../../../src/engine/storage/copies/lingering-files.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { serverFiles, valueFileName } from "../../../src/engine/storage/server-files.ts";
 import {
@@ -54,15 +53,9 @@ export class Member {
   }
 
   /** Applies the whole log. */
-  static async start(
-    fs: FileSystem,
-    tuning = TINY,
-    stateDir = STATE_DIR,
-    lingering?: LingeringFiles,
-  ): Promise<Member> {
+  static async start(fs: FileSystem, tuning = TINY, stateDir = STATE_DIR): Promise<Member> {
     const { storage, recovered } = await openServerStorage(fs, stateDir, IDENTITY.serverId, {
       whenFull: async () => {},
-      lingering,
     });
     const member = new Member(fs, storage, tuning);
     const { machine } = member;

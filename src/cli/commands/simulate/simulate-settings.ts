@@ -79,6 +79,8 @@ const settingsShape = lazyShape((z) => {
     }),
     leafKeys: z.int().min(2).max(128),
     hasSmallThresholds: z.boolean(),
+    windowBytes: z.int().min(0).default(4_000_000),
+    heldBytes: z.int().min(0).default(1_000_000),
     stepUs: z.int().min(0).max(100_000),
     maxValueBytes: z.int().min(0).max(100_000),
     leaseSpeed: positive(20),

@@ -27,8 +27,8 @@ export class HistoryReader {
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
-    // Only applying tells where the version rises. A snapshot replaces the log one turn before the state.
-    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= firstLogIndex)
+    // Only applying tells where the version rises. The window lacks the next entry during a replay, and in the turn before a snapshot is installed.
+    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= raft.windowStart)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#tail = { index, term: raft.termAt(index), recorder };
     const { waypoints, checksum } = recorder.present;

@@ -3,7 +3,7 @@ import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../clock.ts";
 
-/** Members keep their log for an agent for so long after its last report, or until another one reports. */
+/** An agent's need of the log counts for so long after its last report, or until another agent of its archive reports. */
 const AGENT_SILENCE_MS = 30_000;
 /** Of the agents that have reported on one archive within this time, the one with the worst news counts. */
 const CONCURRENT_MS = 1000;
@@ -56,6 +56,8 @@ interface Period {
 interface Archive {
   readonly knownMs: number;
   archivedIndex: LogIndex;
+  /** The first entry that an agent lacks. 0: no report has said so since the start. */
+  neededIndex: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   periods: Period[];
   report?: TimedReport;
@@ -67,8 +69,6 @@ function nameAsText(name: string): string {
 }
 
 export class ArchiveProgress {
-  /** The first entry that an agent lacks. Infinity: none. */
-  neededIndex: LogIndex = Infinity;
   readonly #clock: Clock;
   readonly #startMs: number;
   readonly #archives = new Map<string, Archive>();
@@ -85,6 +85,11 @@ export class ArchiveProgress {
   /** The highest lag of an archive. null: there is none. */
   get lagMs(): number | null {
     return this.#archives.size === 0 ? null : Math.max(...this.statuses().map(({ lagMs }) => lagMs));
+  }
+
+  /** The first entry that each archive lacks, by its name. 0: not known. */
+  get neededIndexes(): ReadonlyMap<string, LogIndex> {
+    return new Map(Array.from(this.#archives, ([name, { neededIndex }]) => [name, neededIndex]));
   }
 
   statuses(): readonly ArchiveStatus[] {
@@ -141,8 +146,6 @@ export class ArchiveProgress {
       (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_SILENCE_MS,
     );
     this.#reports = [...others, timed].slice(-MAX_AGENTS);
-    const needed = this.#reports.map(({ neededIndex }) => neededIndex).filter((index) => index > 0);
-    if (needed.length > 0) this.neededIndex = Math.min(...needed);
     const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
     // An agent of release 0.3 names no archive. Only the agent of one that is new to the cluster can be its successor.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
@@ -153,6 +156,8 @@ export class ArchiveProgress {
       this.#archives.delete("");
 
     const archive = this.#archive(name);
+    const needs = this.#reports.filter((each) => each.archive === name && each.neededIndex > 0);
+    if (needs.length > 0) archive.neededIndex = Math.min(...needs.map(({ neededIndex }) => neededIndex));
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
     archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
     if (proofAgeMs !== undefined)
@@ -172,6 +177,7 @@ export class ArchiveProgress {
     const archive = this.#archives.get(name) ?? {
       knownMs: this.#clock.nowMs(),
       archivedIndex: 0,
+      neededIndex: 0,
       periods: this.#allWrites(),
     };
     this.#archives.set(name, archive);
@@ -185,6 +191,5 @@ export class ArchiveProgress {
   #forget(name: string): void {
     this.#archives.delete(name);
     this.#reports = this.#reports.filter(({ archive }) => archive !== name);
-    if (this.#reports.length === 0) this.neededIndex = Infinity;
   }
 }

@@ -1,23 +1,19 @@
 /**
- * The applied log, for the agent of a continuous backup. Entries come from memory, or from log files that are kept for the agent
- * (storage/log/kept-log.ts). Nothing here adds an entry to the log, or makes a write wait.
+ * The applied log, for the agent of a continuous backup. Entries come from the log, or from old log files that are held for the archive
+ * (upkeep/file-retention.ts). Nothing here adds an entry to the log, or makes a write wait.
  */
 import { firstWhere } from "../../../base/bisect.ts";
 import { RaftKvError, stoppingError } from "../../../base/errors.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts";
-import type { LogClaim } from "../../storage/log/kept-log.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
 import { waypointsSinceLoad, type Waypoint } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
-/** The most log that a member keeps for an agent. */
-const MAX_KEPT_BYTES = 512 * 1024 * 1024;
-
-/** The marks reach back further than the kept log. */
+/** The marks reach back over 2 GiB of log. */
 const MAX_MARKS = 4096;
 
 /** The state after an entry. `timeMs` is the latest time of an entry; 0 if none has one. */
@@ -48,8 +44,6 @@ export class LogFeed {
   #unmarkedBytes = 0;
   /** The last write of this turn; 0: there was none. */
   #writeIndex: LogIndex = 0;
-  /** Files may have entries before this one that a leader's snapshot has overruled. */
-  #firstTrustedIndex: LogIndex = 1;
   readonly #waiters = new Set<() => void>();
   #appliedTimeMs = 0;
   #isStopped = false;
@@ -61,13 +55,6 @@ export class LogFeed {
     this.archive.expect(node.machine.clusterInfo.archives);
     this.#recoveredIndex = node.raft.status().lastLogIndex;
     this.mark();
-  }
-
-  /** The log to keep for agents. It never takes more of the disk than it leaves for new data. */
-  get claim(): LogClaim {
-    const { isFull, isShort, availableBytes } = this.#node.diskSpace;
-    const maxBytes = isFull || isShort ? 0 : Math.min(MAX_KEPT_BYTES, availableBytes);
-    return { from: this.archive.neededIndex, maxBytes };
   }
 
   /** The state after the last applied entry. */
@@ -103,7 +90,6 @@ export class LogFeed {
     const { appliedIndex } = this.#node.machine;
     this.archive.written(appliedIndex, true);
     this.archive.expect(this.#node.machine.clusterInfo.archives);
-    this.#firstTrustedIndex = appliedIndex + 1;
     this.mark();
   }
 
@@ -154,30 +140,30 @@ export class LogFeed {
     if (this.#isStopped) throw stoppingError();
     if (from > machine.appliedIndex) return { entries: [], mark: this.markAt(from - 1) };
     const mark = this.#markFrom(from);
-    const { firstLogIndex } = raft.status();
-    const entries: Entry[] = [];
-    if (from >= firstLogIndex) {
-      for (
-        let index = from, bytes = 0;
-        index <= mark.index && bytes < 2 * THRESHOLDS.feedMarkBytes;
-        index++
-      ) {
-        const entry = raft.entryAt(index);
-        entries.push(entry);
-        bytes += entryByteLength(entry);
-      }
-      return batchOf(entries, mark);
-    }
-    if (from < this.#firstTrustedIndex) return null;
-    // Until the snapshot is in use, the files may lack a truncation.
-    const through = Math.min(mark.index, storage.snapshotInfo?.position.index ?? 0);
+    const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
+    const { windowStart } = raft;
+    // The window moves on while the files are read, so its part is taken first.
+    const recent = this.#fromWindow(Math.max(from, windowStart), mark.index, maxBytes);
+    if (from >= windowStart) return batchOf(recent, mark);
+    // After the durable entries, the files may have some that a leader has overruled.
+    const through = Math.min(mark.index, windowStart - 1, raft.status().durableIndex);
     if (from > through) return NOTHING;
-    const old = await storage.readLog(from, {
-      through,
-      maxEntries: Infinity,
-      maxBytes: 2 * THRESHOLDS.feedMarkBytes,
-    });
-    return old === null ? null : batchOf(old.entries, mark);
+    const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
+    if (old === null) return null;
+    return batchOf(
+      from + old.entries.length === windowStart ? old.entries.concat(recent) : old.entries,
+      mark,
+    );
+  }
+
+  #fromWindow(from: LogIndex, through: LogIndex, maxBytes: number): readonly Entry[] {
+    const entries: Entry[] = [];
+    for (let index = from, bytes = 0; index <= through && bytes < maxBytes; index++) {
+      const entry = this.#node.raft.entryAt(index);
+      entries.push(entry);
+      bytes += entryByteLength(entry);
+    }
+    return entries;
   }
 
   /** Resolves to the hash of the present state (D2), which is computed in steps. Rejects with RaftKvError "unavailable". */

@@ -4,8 +4,6 @@
  * as long as the snapshot is the same. A transfer that has begun waits for a silent follower, and keeps its snapshot meanwhile,
  * because the core's next request may name a newer one.
  *
- * If the disk still has the entries that the follower lacks, those go out instead (old-entries.ts).
- *
  * The core gets one reply for the whole transfer: when the follower has installed the snapshot, or knows a later term. It
  * gets none if this server does not lead any more, has a newer snapshot, or the follower makes no progress. Then the core
  * sends another request.
@@ -18,7 +16,7 @@ import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { sendOldEntries } from "./old-entries.ts";
+import type { TransferRate } from "./transfer-rate.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
@@ -48,10 +46,10 @@ export class SnapshotSender {
   readonly #waits = new CancellableWaits();
   /** The latest transfer to each follower. The one before it may be about to end. */
   readonly #transfers = new Map<MemberId, Transfer>();
-  /** When the next chunk may be sent, so that all transfers together keep to `transferBytesPerSecond` (S6). */
-  #nextChunkMs = 0;
+  readonly #rate: TransferRate;
 
-  constructor(node: NodeContext) {
+  constructor(node: NodeContext, rate: TransferRate) {
+    this.#rate = rate;
     this.#node = node;
   }
 
@@ -88,23 +86,13 @@ export class SnapshotSender {
   }
 
   async #transfer(transfer: Transfer): Promise<InstallSnapshotReply | null> {
-    const { to, request } = transfer;
+    const { request } = transfer;
     if (!this.#mayContinue(request)) return null;
     const source = await this.#node.storage.openSnapshot();
     try {
-      const isSaved = source !== null && isRequested(source, request);
+      if (source !== null && isRequested(source, request)) return await this.#sendChunks(transfer, source);
       // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again. But a full disk
       // stays behind, and this leader can give way only when the others have its log (P6).
-      if (isSaved ? this.#node.storage.snapshotFile?.hasKeys === false : this.#node.diskSpace.isFull) {
-        const sent = await sendOldEntries(this.#node, to, request, {
-          waits: this.#waits,
-          maxBytes: this.#chunkBytes(),
-          mayContinue: () => this.#mayContinue(request),
-          pace: (bytes) => this.#pause(this.#reserve(bytes)),
-        });
-        if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
-      }
-      if (isSaved) return await this.#sendChunks(transfer, source);
       return this.#node.diskSpace.isFull ? await this.#sendPrepared(transfer) : null;
     } finally {
       await source?.close();
@@ -136,7 +124,7 @@ export class SnapshotSender {
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
       const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
-      await this.#pause(this.#reserve(data.length));
+      await this.#pause(this.#rate.reserve(data.length));
       const sentAtMs = clock.nowMs();
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
       if (!asks) chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
@@ -196,15 +184,6 @@ export class SnapshotSender {
     if (reply?.kind === "snapshotChunkReply") return reply;
     assert(reply === null, "a reply of another kind");
     return null;
-  }
-
-  /** Reserves time to send so many bytes. Returns how many milliseconds from now it begins. */
-  #reserve(bytes: number): number {
-    const { clock, snapshots } = this.#node;
-    const nowMs = clock.nowMs();
-    const startMs = Math.max(nowMs, this.#nextChunkMs);
-    this.#nextChunkMs = startMs + bytes / (snapshots.transferBytesPerSecond / 1000);
-    return startMs - nowMs;
   }
 
   async #pause(delayMs: number): Promise<void> {

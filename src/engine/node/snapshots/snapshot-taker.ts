@@ -14,7 +14,7 @@ import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { FrozenState } from "../../kv/state/kv-state.ts";
 import { DamagedValue } from "../../kv/damaged-values.ts";
 import type { Configuration } from "../../raft/configuration.ts";
-import { entryByteLength, type LogIndex } from "../../raft/entry.ts";
+import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
@@ -120,7 +120,6 @@ export class SnapshotTaker {
       [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
     }
     this.#owedMs = this.owesCheckpoint ? (this.#owedMs ?? nowMs) : null;
-    if (this.#node.storage.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
     // Freezing would write them all in one turn.
@@ -355,39 +354,25 @@ export class SnapshotTaker {
   /** Returns false if the core does not need the snapshot. */
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
-    this.#keepLog();
     const through = Math.max(this.#lastUnneeded(snapshot.index), this.#mendedThrough(snapshot.index) ?? 0);
     const compacted = raft.compact(snapshot, through, store === machine.store);
     wake();
     return compacted;
   }
 
-  #keepLog(): void {
-    const { raft, storage, diskSpace, fail } = this.#node;
-    const from = diskSpace.isFull || diskSpace.isShort ? Infinity : raft.firstLackedIndex;
-    storage.keepLog(from, this.#feed.claim).catch(fail);
-  }
-
   /**
-   * Returns the last entry that the log in memory need not keep. Followers that reconnect soon need the last `keepEntries` ones
-   * before the snapshot, up to half of `bytes`. Followers that are catching up need all that they lack: without them, a follower
-   * under load needs one snapshot after another. Beyond `bytes`, a checkpoint leaves those on the disk. With a snapshot of format 4
-   * they take no more bytes than that, because then a new snapshot costs the follower less.
+   * Returns the last entry that the log need not keep. Followers that reconnect soon need the last `keepEntries` ones before the
+   * snapshot, up to half of `bytes`. Reachable followers keep all that they lack, up to `bytes`, or up to the size of a snapshot of
+   * format 4. Unlike the files that are held for followers (upkeep/file-retention.ts), these entries also stay on a full disk.
    */
   #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;
     const totalBytes = this.#takesCheckpoints ? 0 : (storage.snapshotInfo?.totalBytes ?? 0);
-    const snapshotBytes = Math.max(snapshots.bytes, totalBytes);
-    const { replicatedIndex } = raft;
-    const { firstLogIndex } = raft.status();
-    let index = snapshotIndex;
-    for (let bytes = 0; index >= firstLogIndex; index -= 1) {
-      bytes += entryByteLength(raft.entryAt(index));
-      const isLacking = index > replicatedIndex;
-      if (bytes > (isLacking ? snapshotBytes : snapshots.bytes / 2)) break;
-      if (!isLacking && index <= snapshotIndex - this.#keepEntries) break;
-    }
-    return index;
+    const before = (bytes: number): LogIndex => storage.firstIndexWithin(snapshotIndex, bytes) - 1;
+    return Math.min(
+      Math.max(snapshotIndex - this.#keepEntries, before(snapshots.bytes / 2)),
+      Math.max(raft.replicatedIndex, before(Math.max(snapshots.bytes, totalBytes))),
+    );
   }
 
   #release(): void {

@@ -1,5 +1,6 @@
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
+import { lacksDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { TIGHT_BYTES } from "./disk-policy.ts";
 
@@ -19,6 +20,7 @@ export class DiskSpace {
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
+  #lacksDescriptors = false;
   #refusals = 0;
   #waiting: {
     readonly timer: Timer;
@@ -33,6 +35,11 @@ export class DiskSpace {
 
   get isFull(): boolean {
     return this.#isFull;
+  }
+
+  /** Whether new data or a snapshot waits for space that deleting a file would give. */
+  get isExhausted(): boolean {
+    return this.isShort || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
   /** Whether space must be given back early, and the leader must know the room. */
@@ -51,6 +58,7 @@ export class DiskSpace {
    */
   whenFull(refusal: RaftKvError): Promise<void> {
     if (this.#isClosed) return Promise.reject(refusal);
+    this.#lacksDescriptors = lacksDescriptors(refusal);
     this.#change(true, refusal.message);
     if (this.#waiting !== null) return this.#waiting.retry.promise;
     this.#refusals += 1;

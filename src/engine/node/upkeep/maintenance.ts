@@ -8,6 +8,7 @@ import { ScrubScheduler } from "../repair/scrub-scheduler.ts";
 import { ValueRepair } from "../repair/value-repair.ts";
 import { SnapshotReceiver } from "../snapshots/snapshot-receiver.ts";
 import { SnapshotTaker } from "../snapshots/snapshot-taker.ts";
+import { FileRetention } from "./file-retention.ts";
 import { ReserveKeeper } from "./reserve-keeper.ts";
 import { StoreUpkeep } from "./store-upkeep.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
@@ -19,6 +20,7 @@ export class Maintenance {
   readonly #scrubs: ScrubScheduler;
   readonly valueRepair: ValueRepair;
   readonly #reserveKeeper: ReserveKeeper | null;
+  readonly #retention: FileRetention | null;
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
 
@@ -28,6 +30,9 @@ export class Maintenance {
     this.#reserveKeeper = context.reserve === undefined ? null : new ReserveKeeper(context, context.reserve);
     this.snapshotReceiver = new SnapshotReceiver(context, (request) => messenger.ask(request));
     this.snapshotTaker = new SnapshotTaker(context, feed);
+    const { replacedFiles } = context.storage;
+    this.#retention =
+      replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archive);
     this.upkeep = new StoreUpkeep(context);
     this.#scrubs = new ScrubScheduler(context);
     this.valueRepair = new ValueRepair(context);
@@ -68,6 +73,7 @@ export class Maintenance {
   afterTurn(status: RaftStatus): void {
     this.#scrubs.update();
     this.#reserveKeeper?.update();
+    this.#retention?.update();
     this.snapshotTaker.update(status);
     this.snapshotReceiver.update();
     this.valueRepair.update();
@@ -78,6 +84,7 @@ export class Maintenance {
       this.upkeep.stop(),
       this.#scrubs.stop(),
       this.#reserveKeeper?.stop(),
+      this.#retention?.stop(),
       this.snapshotTaker.stop(),
       this.snapshotReceiver.stop(),
     ]);

@@ -2,7 +2,7 @@
  * Makes the files of a member out of a copy that a tool has taken while the member ran (P20).
  *
  * A tool lists the directory, and then reads the files one by one. The listed files have every write from before the copy began, they only
- * grow, and they stay for a while after they were replaced (lingering-files.ts). But the state file and the marks may be older or newer.
+ * grow, and they stay for a while after they were replaced (retention/retention-rule.ts). But the state file and the marks may be older or newer.
  */
 import type { HardState } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";

@@ -131,6 +131,6 @@ function makeNoise(): Uint8Array {
 }
 
 /** "diskFull" also stands for that, and more space does not help then. */
-function lacksDescriptors({ cause }: RaftKvError): boolean {
+export function lacksDescriptors({ cause }: RaftKvError): boolean {
   return cause instanceof Error && "code" in cause && (cause.code === "EMFILE" || cause.code === "ENFILE");
 }

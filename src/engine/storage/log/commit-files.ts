@@ -8,6 +8,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { TermRuns } from "../../raft/term-runs.ts";
 import type { SmallFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { Recovered } from "../storage.ts";
@@ -59,11 +60,11 @@ export class CommitFiles {
   }
 
   /** Reads both files, and deletes the stop mark. The caller must sync the directory before the server serves. */
-  async take(log: Recovered["log"]): Promise<Pick<Recovered, "committed">> {
-    const marked = await this.#read(STOP_MARK, log);
+  async take(terms: TermRuns): Promise<Pick<Recovered, "committed">> {
+    const marked = await this.#read(STOP_MARK, terms);
     const mark = `${this.#directory}/${STOP_MARK}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
-    this.#hinted = await this.#read(COMMIT_HINT, log);
+    this.#hinted = await this.#read(COMMIT_HINT, terms);
     const index = (marked ?? this.#hinted)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
   }
@@ -96,11 +97,9 @@ export class CommitFiles {
     }
   }
 
-  async #read(name: string, { base, entries }: Recovered["log"]): Promise<SnapshotPosition | null> {
+  async #read(name: string, terms: TermRuns): Promise<SnapshotPosition | null> {
     const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
-    if (position === null) return null;
-    const entry = position.index === base.index ? base : entries[position.index - base.index - 1];
-    return entry?.term === position.term ? position : null;
+    return position !== null && terms.termAt(position.index) === position.term ? position : null;
   }
 }
 

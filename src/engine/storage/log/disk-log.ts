@@ -9,25 +9,27 @@
  *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
  *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, name it.
  *   truncate   Name no longer the log files that begin at the entry or after it, and delete them. Then cut the last one.
- *   compact    Name no longer the log files that a snapshot covers completely, and delete them, unless a follower lacks
- *              their entries (kept-log.ts).
+ *   compact    Name no longer the log files that a snapshot covers completely, and hand them to the retention rule
+ *              (retention/replaced-files.ts).
  *   replace    Name none, because a received snapshot replaces the log, and delete all.
  *
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
-import { assert, AssertionError, defined } from "../../../base/assert.ts";
+import { assert, defined } from "../../../base/assert.ts";
+import { firstWhere } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import { TermRuns } from "../../raft/term-runs.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
-import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
+import { readEntries } from "./log-reading.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
-import { needsReplacement } from "../read-outcome.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { replaceFile, type SyncNamed } from "../fs/durable-files.ts";
-import type { LingeringFiles } from "../copies/lingering-files.ts";
+import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this: a commit waits for it. It pays only if it lasts for several appends. */
@@ -41,15 +43,12 @@ const WRITE_BYTES = 1024 * 1024;
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
   readonly maxLogFileBytes?: number | undefined;
-  /** Without it, files that a checkpoint has replaced are deleted at once. */
-  readonly lingering?: LingeringFiles | undefined;
 }
 
 /** What recovery finds in the files of the log. */
 export interface LogContent {
   /** The entry before the first one. */
   readonly base: SnapshotPosition;
-  readonly entries: readonly Entry[];
   readonly logFiles: readonly LogFile[];
   /** Where the last entry ends in the last log file, in bytes. */
   readonly end: number;
@@ -61,10 +60,11 @@ export interface LogContent {
 
 export interface LogParts {
   readonly fs: FileSystem;
-  /** For `read`, in place of `fs`. */
+  /** For `read`, in place of `fs`. It does not wait for a free descriptor, which would count as a full disk. */
   readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
+  readonly replaced: ReplacedFiles;
   /** Replaces the list of log files in the state file. */
   readonly saveNames: (names: readonly string[], syncNamed?: SyncNamed) => Promise<void>;
 }
@@ -72,10 +72,8 @@ export interface LogParts {
 /** Gets log files in place of their deletion. */
 type TakeOver = (logFiles: readonly LogFile[]) => Promise<void>;
 
-/** One call at a time. After a rejection, only `close` may be called. */
+/** One call at a time, except for `read`. After a rejection, only `close` may be called. */
 export class DiskLog {
-  /** It may be used at any time, and so may `read`. */
-  readonly kept: KeptLog;
   /** Gets each file of the log that is found damaged. */
   onDamage: (logFile: LogFile) => Promise<void> = async () => {};
   readonly #parts: LogParts;
@@ -102,9 +100,8 @@ export class DiskLog {
     base: SnapshotPosition,
     logFiles: readonly LogFile[],
     file: AppendFile | null,
-    { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES, lingering }: LogOptions,
+    { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
   ) {
-    this.kept = new KeptLog(parts.fs, parts.readingFs ?? parts.fs, parts.directory, lingering);
     this.#parts = parts;
     this.#base = base;
     this.#logFiles = logFiles;
@@ -133,8 +130,7 @@ export class DiskLog {
 
   /** The index of the last entry; that of the entry before the log if it is empty. */
   get lastIndex(): LogIndex {
-    const last = this.#logFiles.at(-1);
-    return last === undefined ? this.#base.index : lastIndexOf(last);
+    return this.#logFiles.at(-1)?.terms.lastIndex ?? this.#base.index;
   }
 
   /** The last entry that `read` finds in a file. */
@@ -148,35 +144,47 @@ export class DiskLog {
 
   /** The term of the entry at `lastIndex`. */
   get lastTerm(): Term {
-    const last = this.#logFiles.at(-1);
-    return last === undefined ? this.#base.term : (last.terms.at(-1) ?? last.previousTerm);
+    return this.#logFiles.at(-1)?.terms.lastTerm ?? this.#base.term;
   }
 
   /** Returns the position of the entry before `index`, which the log must have. */
   positionBefore(index: LogIndex): SnapshotPosition {
     const logFile = this.#logFiles.findLast(({ firstIndex }) => firstIndex <= index);
-    const { firstIndex, previousTerm, terms } = defined(logFile, `the log has no entry ${index}`);
-    return { index: index - 1, term: terms[index - 1 - firstIndex] ?? previousTerm };
+    const term = logFile?.terms.termAt(index - 1);
+    return { index: index - 1, term: defined(term, `the log has no entry ${index}`) };
   }
 
-  /** About the size of its files. */
+  /** The size of its files, without padding. */
   get byteLength(): number {
-    const full = this.#logFiles.slice(0, -1);
-    return full.reduce((sum, { offsets }) => sum + (offsets.at(-1) ?? 0), this.#file?.size ?? 0);
+    return this.#logFiles.reduce((sum, { end }) => sum + end, 0);
+  }
+
+  /** Implements Storage.firstIndexWithin. */
+  firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex {
+    let first = Math.min(index, this.lastIndex) + 1;
+    let leftBytes = maxBytes;
+    for (const { firstIndex, offsets, end } of this.#logFiles.toReversed()) {
+      if (firstIndex >= first) continue;
+      const count = first - firstIndex;
+      const stop = offsets[count] ?? end;
+      const at = firstWhere(0, count, (each) => stop - (offsets[each] ?? 0) <= leftBytes);
+      first = firstIndex + at;
+      if (at > 0) break;
+      leftBytes -= stop;
+    }
+    return first;
   }
 
   /** Implements Storage.readLog. */
-  async read(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null> {
-    const logFile = [...this.kept.logFiles, ...this.#logFiles].find(
-      ({ firstIndex, offsets }) => firstIndex <= from && from < firstIndex + offsets.length,
+  async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
+    const { fs, readingFs = fs, replaced } = this.#parts;
+    const logFile = this.#logFiles.find(
+      ({ firstIndex, terms }) => firstIndex <= from && from <= terms.lastIndex,
     );
-    if (logFile === undefined) return null;
+    if (logFile === undefined) return replaced.read(from, limits);
     const truncations = this.#truncations;
-    const isWritten = Math.min(limits.through, lastIndexOf(logFile)) <= this.writtenIndex;
-    const read = await this.kept.read(logFile, from, limits).catch((error: unknown) => {
-      if (!needsReplacement(error)) throw error;
-      return null;
-    });
+    const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
+    const read = await readEntries(readingFs, pathOf(this.#parts, logFile), logFile, from, limits);
     if (read === null && isWritten && truncations === this.#truncations) await this.damaged(logFile);
     return read;
   }
@@ -210,13 +218,14 @@ export class DiskLog {
   async #cut(from: LogIndex): Promise<void> {
     await this.#keep(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
-    const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
-    const kept = from - firstIndex;
+    const last = defined(this.#logFiles.at(-1), "there is a log file");
+    const kept = from - last.firstIndex;
     const file = defined(this.#file, "the last log file is open");
-    await cutFile(file, defined(offsets[kept], "the log file has the entry"), "uncommitted");
+    await cutFile(file, defined(last.offsets[kept], "the log file has the entry"), "uncommitted");
     await file.sync();
-    offsets.length = kept;
-    terms.length = kept;
+    last.offsets.length = kept;
+    last.terms.truncate(from);
+    last.end = file.size;
     this.#paddingEnd = 0;
     this.#dirty = false;
   }
@@ -224,16 +233,10 @@ export class DiskLog {
   /** Removes the log files that have no entry after `through`, durably. `save` also names the snapshot that covers them. */
   async compact(through: LogIndex, save: LogParts["saveNames"]): Promise<void> {
     const { lastIndex, lastTerm } = this;
-    const kept = this.#logFiles.filter(
-      ({ firstIndex, offsets }) => firstIndex + offsets.length > through + 1,
-    );
+    const kept = this.#logFiles.filter(({ terms }) => terms.lastIndex > through);
     await save(kept.map(({ name }) => name));
-    await this.#drop(kept, (covered) => this.kept.add(covered));
-    const [first] = kept;
-    this.#base =
-      first === undefined
-        ? { index: lastIndex, term: lastTerm }
-        : { index: first.firstIndex - 1, term: first.previousTerm };
+    await this.#drop(kept, (covered) => this.#parts.replaced.addLogFiles(covered));
+    this.#base = kept[0]?.terms.base ?? { index: lastIndex, term: lastTerm };
   }
 
   /** Removes all entries, durably, and continues after `snapshot`. `save` names the snapshot in the state file, too. */
@@ -253,7 +256,6 @@ export class DiskLog {
   async close(): Promise<void> {
     await this.#restoreDeleted().catch(nullIfExpected);
     await this.#file?.close();
-    await this.kept.keep(Infinity, 0);
   }
 
   /** If an operator has deleted the open file, closing it may drop the last copy of its entries (P15). */
@@ -273,26 +275,20 @@ export class DiskLog {
   /** Appends the entries from position `at` on until the log file or the write is full. Returns the next position. */
   async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
     const file = defined(this.#file, "the last log file is open");
-    const { offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
+    const last = defined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
-    let { lastIndex, lastTerm } = this;
     let next = at;
     const availableBytes = Math.min(WRITE_BYTES, this.#maxLogFileBytes - start);
     while (next < entries.length && (next === at || this.#records.size < availableBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
-      const { index, term } = entry;
-      if (index !== lastIndex + 1) throw new AssertionError(`entry ${index} cannot follow ${lastIndex}`);
-      if (term < lastTerm)
-        throw new AssertionError(`entry ${index} has an older term than the one before it`);
-      lastIndex = index;
-      lastTerm = term;
-      offsets.push(start + this.#records.size);
-      terms.push(term);
+      last.terms.append(entry.index, entry.term);
+      last.offsets.push(start + this.#records.size);
       this.#records.add({ entry, followsSync: !this.#dirty });
       this.#dirty = true;
       next++;
     }
     const { bytes } = this.#records;
+    last.end = start + bytes.length;
     await file.append(bytes);
     assert(file.size === start + bytes.length, "the file is as long as its records");
     this.#records.clear();
@@ -318,11 +314,13 @@ export class DiskLog {
     const { fs, directory, owner, saveNames } = this.#parts;
     const firstIndex = this.lastIndex + 1;
     const name = logFileName(firstIndex);
-    const next = { name, firstIndex, previousTerm: this.lastTerm, offsets: [], terms: [] };
+    const header = encodeLogFileHeader(owner, firstIndex, this.lastTerm);
+    const terms = new TermRuns({ index: this.lastIndex, term: this.lastTerm });
+    const next: LogFile = { name, firstIndex, terms, offsets: [], end: header.length };
     const file = await fs.openAppend(pathOf(this.#parts, next));
     await orClose(file, async () => {
       assert(file.size === 0, "a new log file did not exist");
-      await file.append(encodeLogFileHeader(owner, firstIndex, next.previousTerm));
+      await file.append(header);
       const names = [...this.#logFiles, next].map(({ name }) => name);
       await saveNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
@@ -362,11 +360,6 @@ export class DiskLog {
 export function isWrittenSize(size: number, recordEnds: readonly number[]): boolean {
   if (size % SIZE_UNIT_BYTES === 0) return true;
   return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));
-}
-
-/** Returns the index before its first entry if it has none. */
-export function lastIndexOf({ firstIndex, offsets }: LogFile): LogIndex {
-  return firstIndex + offsets.length - 1;
 }
 
 /** Opens a log file that was read or written before. An append to whatever has taken its place would be lost (P15). */

@@ -17,23 +17,22 @@
  * Synced records that the disk loses at the very end look the same. A mark outside the file tells them apart (end-mark.ts).
  */
 import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
+import { TermRuns } from "../../raft/term-runs.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 import { corrupted, unusable, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 
-/** What the log keeps in memory of a log file: 16 bytes for each entry. */
+/** What the log keeps in memory of a log file. */
 export interface LogFile {
-  /** The name of its file. */
   readonly name: string;
   readonly firstIndex: LogIndex;
-  /** The term of the entry before `firstIndex`. */
-  readonly previousTerm: Term;
-  /** Where the record of each entry starts, in bytes. */
+  readonly terms: TermRuns;
+  /** Where the record of each entry starts, in bytes. They are all kept, so that a truncation depends on no read. */
   readonly offsets: number[];
-  /** The term of each entry. */
-  readonly terms: Term[];
+  /** Where the last entry ends, in bytes. */
+  end: number;
 }
 
 /** The unit that a disk writes completely or not at all, in bytes. */
@@ -61,8 +60,9 @@ interface LogFileHeader extends LogOwner {
 export interface LogFileContent {
   readonly header: LogFileHeader;
   readonly entries: readonly Entry[];
+  readonly terms: TermRuns;
   /** Where the record of each entry starts, in bytes. */
-  readonly offsets: readonly number[];
+  readonly offsets: number[];
   /** Where the last entry ends, in bytes. */
   readonly end: number;
   /** The size of a torn write after `end`; mostly 0. */
@@ -95,20 +95,15 @@ export function readIntactPart(
   owner: LogOwner,
 ): LogFileContent & { readonly damage: RaftKvError | null } {
   const bytes = withoutPadding(file);
-  const { header, headerEnd } = readHeader(path, bytes);
-  const { clusterId, serverId } = header;
-  if (clusterId !== owner.clusterId) {
-    throw unusable(path, `belongs to cluster ${clusterId}, not to ${owner.clusterId}`);
-  }
-  if (serverId !== owner.serverId) {
-    throw unusable(path, `belongs to server ${serverId}, not to server ${owner.serverId}`);
-  }
+  const { header, headerEnd } = readOwnHeader(path, bytes, owner);
+  const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
   let damage: RaftKvError | null = null;
   try {
     readEntries(path, bytes, headerEnd, header, (entry, offset) => {
       entries.push(entry);
+      terms.append(entry.index, entry.term);
       offsets.push(offset);
     });
   } catch (error) {
@@ -122,6 +117,7 @@ export function readIntactPart(
     damage,
     header,
     entries,
+    terms,
     offsets,
     end,
     tornBytes: bytes.length - end,
@@ -146,10 +142,25 @@ export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
   return file.subarray(0, file.findLastIndex((byte) => byte !== NUL) + 1) as Bytes;
 }
 
-function readHeader(
-  path: string,
-  bytes: Buffer,
-): { readonly header: LogFileHeader; readonly headerEnd: number } {
+interface PlacedHeader {
+  readonly header: LogFileHeader;
+  readonly headerEnd: number;
+}
+
+/** Reads the header from the first bytes of a log file. Throws as readLogFile. */
+export function readOwnHeader(path: string, bytes: Buffer, owner: LogOwner): PlacedHeader {
+  const placed = readHeader(path, bytes);
+  const { clusterId, serverId } = placed.header;
+  if (clusterId !== owner.clusterId) {
+    throw unusable(path, `belongs to cluster ${clusterId}, not to ${owner.clusterId}`);
+  }
+  if (serverId !== owner.serverId) {
+    throw unusable(path, `belongs to server ${serverId}, not to server ${owner.serverId}`);
+  }
+  return placed;
+}
+
+function readHeader(path: string, bytes: Buffer): PlacedHeader {
   const headerEnd = bytes.indexOf(NEWLINE) + 1;
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
   if (json === null) throw corrupted(path, 0, "the log file's header is damaged");

@@ -59,7 +59,9 @@ export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberI
   // A member repairs damaged values while it runs, unless it has had to end for that.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await outcomeOf(async () =>
-    closeSegments((await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked)).segments),
+    closeSegments(
+      (await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
+    ),
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
   const { error } = found;

@@ -7,7 +7,13 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
 import { unusable } from "../refusal.ts";
-import { isLogFile, snapshotIndexOf, snapshotsAmong, type ServerFiles } from "../server-files.ts";
+import {
+  firstIndexOfLogFile,
+  isLogFile,
+  snapshotIndexOf,
+  snapshotsAmong,
+  type ServerFiles,
+} from "../server-files.ts";
 import { stateOrNull, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
 import { localSource, readFrom, type FileSource } from "./file-source.ts";
@@ -67,7 +73,8 @@ export async function readRecoverableState(
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT}`)) ?? []);
   let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
-  for (const name of new Set([...names.filter(isLogFile), ...(state?.log ?? [])].toSorted())) {
+  const later = logFilesAfter(snapshot.position?.index ?? 0, names);
+  for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
     // Not `readFrom`: after a failed read, a part of the log would pass for all of it.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
@@ -110,6 +117,17 @@ export async function readRecoverableState(
   };
 }
 
+/** Returns the log files that may have the entry `index` or later ones. The held files before them may not fit into memory. */
+function logFilesAfter(index: LogIndex, names: readonly string[]): readonly string[] {
+  const all = names.filter(isLogFile);
+  return all.slice(
+    Math.max(
+      0,
+      all.findLastIndex((name) => firstIndexOfLogFile(name) <= index),
+    ),
+  );
+}
+
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
 export function lastIndexBeforeDamage({ state, log, synced }: RecoverableState): LogIndex | null {
   if (state === null) return null;
@@ -125,7 +143,7 @@ async function snapshotNamed(source: FileSource, name: string | null): Promise<F
 }
 
 /**
- * Replaced snapshots stay for a while (copies/lingering-files.ts), and a forced start may leave one of another cluster. So this finds the
+ * Replaced snapshots stay for a while (retention/retention-rule.ts), and a forced start may leave one of another cluster. So this finds the
  * newest one whose header names `clusterId` or the cluster of the last log file, if either is known.
  */
 async function newestSnapshot(

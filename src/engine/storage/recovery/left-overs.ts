@@ -8,6 +8,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { STOP_MARK } from "../log/commit-files.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import { isSettingAside, setAside, setCollectedAside } from "../rebuild/set-aside.ts";
+import { nullIfUnreadable } from "../read-outcome.ts";
 import { corrupted, unusable } from "../refusal.ts";
 import {
   isLogFile,
@@ -32,7 +33,7 @@ export interface LeftOvers {
   readonly areCovered: boolean;
   /** Those with values from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
   readonly collected?: readonly string[];
-  /** The log files and checkpoints from before the named ones. A running member has such files (copies/lingering-files.ts). */
+  /** The log files and checkpoints from before the named ones. A member holds such files (retention/retention-rule.ts). */
   readonly replaced?: readonly string[];
 }
 
@@ -59,9 +60,11 @@ export async function findLeftOvers(
   // The segments that were begun after the checkpoint have values of lost entries.
   let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
-    if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
-    // Those before the log can be gigabytes: see kept-log.ts.
-    else if (name > logFileName(base.index)) await refuseLaterLog(fs, files, state, name, last.index);
+    // The files before the log can be gigabytes, and no start depends on them.
+    const isOld = name <= logFileName(base.index);
+    const reading = isOfThisCluster(fs, `${files.directory}/${name}`, state);
+    if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
+    else if (!isOld) await refuseLaterLog(fs, files, state, name, last.index);
   }
   // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
   const forcedIndex = Math.max(last.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;

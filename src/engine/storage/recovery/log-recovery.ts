@@ -3,11 +3,13 @@ import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { endsAbstention } from "../../raft/hard-state.ts";
 import { endsBefore, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { TermRuns } from "../../raft/term-runs.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
 import type { LogContent } from "../log/disk-log.ts";
 import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent, type LogFile } from "../log/log-file.ts";
+import { scanIntactFile } from "../log/log-reading.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import { corrupted, FileError, refusedFile, missing, withoutAdvice, LOST_END_ADVICE } from "../refusal.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
@@ -25,6 +27,9 @@ export interface LostEnd {
 }
 
 export interface RecoveredLog extends LogContent {
+  /** Those that the reader has asked for. */
+  readonly entries: readonly Entry[];
+  readonly terms: TermRuns;
   /** The last readable entry. */
   readonly last: SnapshotPosition;
   readonly lostEnd: LostEnd | null;
@@ -43,12 +48,18 @@ export function lostEndError({ path, what }: LostEnd): RaftKvError {
   return new FileError("corruption", path, `${what}. ${LOST_END_ADVICE}`);
 }
 
+/** Selects the entries that a reader keeps in memory. All entries are checked in any case. */
+export type EntryFilter = (entry: Entry) => boolean;
+
+export const ALL_ENTRIES: EntryFilter = () => true;
+
 /** Rejects with RaftKvError: "corruption" for damage other than a lost end, and "failedPrecondition" for a foreign file. */
 export async function readLog(
   fs: FileSystem,
   { directory, stateFile }: ServerFiles,
   state: ServerState,
   snapshot: SnapshotPosition,
+  keeps: EntryFilter,
 ): Promise<RecoveredLog> {
   // The mark is read first, because `raftkv inspect` reads the files of running members.
   const synced = await readSyncedEnd(fs, directory, state);
@@ -56,10 +67,13 @@ export async function readLog(
   const path = name === undefined ? stateFile : `${directory}/${name}`;
   const contents: LogFileContent[] = [];
   for (const each of state.log.slice(0, -1).map((earlier) => `${directory}/${earlier}`))
-    contents.push(readLogFile(each, await readNamed(fs, each), state.identity));
-  const tail = name === undefined ? null : await readLastFile(fs, directory, name, state);
+    contents.push(
+      (await scanIntactFile(fs, each, state.identity, keeps)) ??
+        readLogFile(each, await readNamed(fs, each), state.identity),
+    );
+  const tail = name === undefined ? null : await readLastFile(fs, directory, name, state, keeps);
   if (tail?.content) contents.push(tail.content);
-  const log = joined(directory, state, contents, snapshot);
+  const log = joined(directory, state, contents, snapshot, keeps);
 
   const isShort = synced !== null && endsBefore(log.last, synced) && endsAbstention(state.hardState, synced);
   const beforeSnapshot = lackOfSnapshotEntry(path, log, snapshot);
@@ -97,8 +111,11 @@ async function readLastFile(
   directory: string,
   name: string,
   { identity }: ServerState,
+  keeps: EntryFilter,
 ): Promise<LastFile> {
   const path = `${directory}/${name}`;
+  const intact = await scanIntactFile(fs, path, identity, keeps);
+  if (intact !== null) return { content: intact, damage: null, goesOn: false };
   let bytes: Buffer = Buffer.alloc(0);
   try {
     bytes = await readNamed(fs, path);
@@ -117,39 +134,39 @@ function joined(
   { hardState, log: names }: ServerState,
   contents: readonly LogFileContent[],
   snapshot: SnapshotPosition,
+  keeps: EntryFilter,
 ): Omit<RecoveredLog, "lostEnd"> {
   const logFiles: LogFile[] = [];
   const entries: Entry[] = [];
-  let [base, last] = [snapshot, snapshot];
+  const terms = new TermRuns(contents[0]?.terms.base ?? snapshot);
+  let last = terms.base;
   for (const [at, logFile] of contents.entries()) {
     const name = names[at] ?? "";
     const path = `${directory}/${name}`;
     const { firstIndex, previousTerm } = logFile.header;
-    if (at === 0) base = last = { index: firstIndex - 1, term: previousTerm };
     if (name !== logFileName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
       const end = `the log before it ends with entry ${last.index} of term ${last.term}`;
       throw corrupted(path, 0, `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`);
     }
-    const terms = logFile.entries.map(({ term }) => term);
-    last = { index: last.index + terms.length, term: terms.at(-1) ?? previousTerm };
+    terms.extend(logFile.terms);
+    last = { index: terms.lastIndex, term: terms.lastTerm };
     requireKnownTerm(path, last, hardState.currentTerm);
     if (logFile.tornBytes > 0 && name !== names.at(-1))
       throw corrupted(path, logFile.end, "the file is cut short, but it is not the last one of the log");
-    logFiles.push({ name, firstIndex, previousTerm, offsets: [...logFile.offsets], terms });
-    for (const entry of logFile.entries) entries.push(entry);
+    logFiles.push({ name, firstIndex, terms: logFile.terms, offsets: logFile.offsets, end: logFile.end });
+    for (const entry of logFile.entries) if (keeps(entry)) entries.push(entry);
   }
   const { end = 0, tornBytes = 0, paddingBytes = 0 } = contents.at(-1) ?? {};
-  return { base, last, entries, logFiles, end, tornBytes, paddingBytes };
+  return { base: terms.base, last, terms, entries, logFiles, end, tornBytes, paddingBytes };
 }
 
 /** Returns the error for a log that ends before the snapshot. Throws it for one that lacks the snapshot's last entry otherwise. */
 function lackOfSnapshotEntry(
   path: string,
-  { base, last, entries, end }: Omit<RecoveredLog, "lostEnd">,
+  { terms, last, end }: Omit<RecoveredLog, "lostEnd">,
   { index, term }: SnapshotPosition,
 ): RaftKvError | null {
-  const found = index === base.index ? base.term : entries[index - base.index - 1]?.term;
-  if (found === term) return null;
+  if (terms.termAt(index) === term) return null;
   const what = `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`;
   if (last.index < index) return corrupted(path, end, what);
   throw corrupted(path, end, what);

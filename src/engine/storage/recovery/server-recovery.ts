@@ -1,5 +1,6 @@
 /** Reads the files of a server and decides whether it can start with them. Changes nothing. */
 import type { MemberId } from "../../raft/entry.ts";
+import { configurationsOf } from "../../raft/persistent-state.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -10,7 +11,15 @@ import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } fro
 import type { SnapshotContent, Recovered } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
-import { lostEndError, readLog, readNamed, requireKnownTerm, type RecoveredLog } from "./log-recovery.ts";
+import {
+  ALL_ENTRIES,
+  lostEndError,
+  readLog,
+  readNamed,
+  requireKnownTerm,
+  type EntryFilter,
+  type RecoveredLog,
+} from "./log-recovery.ts";
 import { findLeftOvers, type LeftOvers, describeLeftOvers, keepingReplacedLog } from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
@@ -39,8 +48,9 @@ export async function readServer(
   serverId: MemberId,
   verifiedBytes: number = VERIFIED_BYTES,
   repairsValues = false,
+  keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<ServerContent> {
-  const content = await readWithoutSegments(fs, { ...files, serverId });
+  const content = await readWithoutSegments(fs, { ...files, serverId }, undefined, keeps);
   if (content.log.lostEnd !== null) throw lostEndError(content.log.lostEnd);
   return withSegments(fs, files, content, verifiedBytes, repairsValues);
 }
@@ -69,6 +79,7 @@ export async function readWithoutSegments(
   fs: FileSystem,
   files: ServerFiles,
   revise?: (state: ServerState) => Promise<ServerState>,
+  keeps: EntryFilter = ALL_ENTRIES,
 ): Promise<Omit<ServerContent, "segments">> {
   const { serverId } = files;
   await requireServer(fs, files, serverId);
@@ -77,7 +88,7 @@ export async function readWithoutSegments(
   const saved = await readState(fs, files, serverId);
   const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
-  const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);
+  const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN, keeps);
   const leftOvers = await findLeftOvers(fs, files, state, log);
   if (isOlderThanCopy(state, copy))
     throw corrupted(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
@@ -96,9 +107,7 @@ export function latestConfiguration({
   log,
 }: Pick<Recovered, "identity" | "snapshot" | "log">): Configuration {
   const from = snapshot?.info.position.index ?? identity.membersFrom ?? 0;
-  const change = log.entries.findLast(
-    ({ index, payload }) => index > from && payload.kind === "configuration",
-  )?.payload;
+  const change = configurationsOf(log).findLast(({ index }) => index > from)?.payload;
   return change?.kind === "configuration"
     ? change.configuration
     : (snapshot?.configuration ?? identity.members);

@@ -3,6 +3,7 @@
  * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
  */
 import { expectedError, isDamage, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { termsOf } from "../../raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { completeAssembly, type Assembly } from "../copies/assembly.ts";
 import { assembleCopy, findCopy } from "../copies/copied-files.ts";
@@ -84,7 +85,17 @@ async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Conten
   return {
     state: { ...state, hardState: { ...state.hardState, currentTerm } },
     snapshot,
-    log: { base, last, entries, end, lostEnd, logFiles: [], tornBytes: 0, paddingBytes: 0 },
+    log: {
+      base,
+      last,
+      terms: termsOf({ base, entries }),
+      entries,
+      end,
+      lostEnd,
+      logFiles: [],
+      tornBytes: 0,
+      paddingBytes: 0,
+    },
     leftOvers: { names: await unnamedFiles(fs, files, state), areCovered: false },
     repairs: [],
   };

@@ -22,7 +22,7 @@ import { openPart, PIECE_BYTES, spoolFileOf, type FilePart, verifyPart } from ".
 import { valueFileName } from "../server-files.ts";
 import { needsReplacement, outcomeOf } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
-import type { LingeringFiles } from "../copies/lingering-files.ts";
+import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 /** A segment that was loaded from a server's directory. */
 export interface OpenSegment {
@@ -43,7 +43,7 @@ export class ValueFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #filed = new Map<ValueSegment, Filed>();
-  readonly #lingering: LingeringFiles | undefined;
+  readonly #replaced: ReplacedFiles | undefined;
   readonly #onDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /** The numbers of collected segments whose damage has cost a value. */
@@ -63,9 +63,9 @@ export class ValueFiles {
     directory: string,
     named: readonly OpenSegment[],
     setAside: ((names: readonly string[]) => Promise<unknown>) | null = null,
-    lingering?: LingeringFiles,
+    replaced?: ReplacedFiles,
   ) {
-    this.#lingering = lingering;
+    this.#replaced = replaced;
     this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
@@ -73,7 +73,6 @@ export class ValueFiles {
     this.#onDisk = new Set(this.#named);
     this.#nextNumber = this.#named.reduce((highest, number) => Math.max(highest, number), 0) + 1;
     this.adopt(named);
-    if (lingering !== undefined) lingering.hasDamagedValues = () => this.#hasDamage();
   }
 
   pathOf(number: number, part: SegmentPart): string {
@@ -177,7 +176,8 @@ export class ValueFiles {
     });
   }
 
-  #hasDamage(): boolean {
+  /** Whether a segment is damaged that the store or the state file still has. */
+  get hasDamage(): boolean {
     return (
       this.#filed.keys().some(({ damage }) => damage !== null) ||
       this.#named.some((number) => this.#damaged.has(number))
@@ -244,7 +244,7 @@ export class ValueFiles {
   }
 
   #remove(path: string): Promise<void> {
-    return this.#lingering?.remove(path) ?? removeFile(this.#fs, path, "covered");
+    return this.#replaced?.add("segment", path) ?? removeFile(this.#fs, path, "covered");
   }
 
   async #sweep(): Promise<void> {

@@ -6,8 +6,6 @@ import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
 import { flipBitAtLogEnd, loseDisk, loseLogEnd, restoreOldState } from "../file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
-import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
-import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { pipelinesOnlyFullBatches } from "../../world/node-options.ts";
 import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
 
@@ -103,7 +101,6 @@ export function cutFollowersLog(healed: HealedCluster): void {
   healed.converge(`after server ${server.id} lost the end of its log`);
   healed.replaceRefused();
 }
-const FORGOTTEN_FOLLOWERS = 0.6;
 
 /** Cuts off a follower until the leader has discarded entries that it needs, and reconnects it while clients work. */
 export function leaveFollowerBehind(healed: HealedCluster): void {
@@ -132,11 +129,6 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   });
   // Let the messages that were sent before arrive, which means that they are lost.
   healed.run(settings.network.latencyMaxUs);
-  // A leader keeps entries on its disk for a while. Only then is a checkpoint certain.
-  if (random.chance(FORGOTTEN_FOLLOWERS)) {
-    for (const client of clients) client.stop();
-    healed.run((LOG_PATIENCE + 1) * ELECTION_TIMEOUT_US);
-  }
   network.heal();
   // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
   // Every other operation is a write, which a compaction of the history can follow.

@@ -1,7 +1,6 @@
 /** Another program fills the leader's disk for a while (P6). */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
@@ -69,7 +68,7 @@ export function fillDiskAtCheckpoint(healed: HealedCluster): void {
   };
   healed.beginPhase(`the disk of server ${server.id} fills during a checkpoint that followers need`);
   for (const follower of others.slice(needed - 1)) healed.isolate(follower.server);
-  healed.run((LOG_PATIENCE + 2) * ELECTION_TIMEOUT_US);
+  healed.run(2 * ELECTION_TIMEOUT_US);
   for (let puts = 0; puts < MISSED_PUTS; puts++) put();
   healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
   put();

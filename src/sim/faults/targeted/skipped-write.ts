@@ -1,4 +1,3 @@
-import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
@@ -7,8 +6,8 @@ import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
 
-/** Until the leader keeps no entries for a silent follower. */
-const SILENCE_US = (LOG_PATIENCE + 2) * ELECTION_TIMEOUT_US;
+/** Until the leader counts a silent follower as unreachable, and discards its entries. */
+const SILENCE_US = 2 * ELECTION_TIMEOUT_US;
 
 /** F7: a follower forwards a put, and gets a snapshot in place of its entry. It must still answer its client. */
 export function skipForwardedWrite(healed: HealedCluster): void {

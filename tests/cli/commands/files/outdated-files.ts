@@ -1,6 +1,6 @@
 /** A member with 20 keys that has kept its replaced files, and has the state file of entry 6. */
 import { readdir, rm } from "node:fs/promises";
-import type { LingeringFiles } from "../../../../src/engine/storage/copies/lingering-files.ts";
+import { defined } from "../../../../src/base/assert.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { isLogFile, serverFiles } from "../../../../src/engine/storage/server-files.ts";
@@ -20,8 +20,8 @@ export async function writeOutdated(
 ): Promise<string> {
   const { stateFile, directory } = serverFiles(stateDir, 1);
   await createServerStorage(fs, stateDir, IDENTITY);
-  const lingering = { remove: async () => {}, close: async () => {} } as unknown as LingeringFiles;
-  const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 300, lingering });
+  const { storage } = await openServerStorage(fs, stateDir, 1, { maxLogFileBytes: 300 });
+  defined(storage.replacedFiles, "real storage").policy = { nowMs: () => 0, toDelete: () => [] };
   const snapshotAt = async (index: number) => {
     await prepareSnapshot(storage, { index, term: 1 }, ENTRIES);
     await storage.persist(group(null, compact(index, 1)));

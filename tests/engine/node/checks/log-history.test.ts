@@ -29,6 +29,7 @@ class LoggedNode {
   };
   readonly raft = {
     currentTerm: 5,
+    windowStart: 1,
     status: () => ({ ...this.status, lastLogIndex: this.log.split(" ").length }),
     termAt: (index: number) => Number(this.log.split(" ")[index - 1]?.[0] ?? 0),
     entryAt: mock((index: number): Entry => {
@@ -76,7 +77,7 @@ test("D5: no entry is summed before version 4, or while a snapshot has replaced 
   node.machine.clusterInfo.version = 3;
   expect(new HistoryReader(node.context).read().coveredIndex).toBe(0);
   node.machine.clusterInfo.version = 4;
-  node.status.firstLogIndex = 3;
+  node.status.firstLogIndex = node.raft.windowStart = 3;
   expect(new HistoryReader(node.context).read()).toMatchObject({
     coveredIndex: 0,
     terms: [{ first: 2, last: 3 }],
@@ -213,6 +214,7 @@ function unapplied(value: string): LogHistory {
   };
   const raft = {
     status: () => ({ currentTerm: 1, commitIndex: 0, firstLogIndex: 1, lastLogIndex: 1 }),
+    windowStart: 1,
     termAt: () => entry.term,
     entryAt: () => entry,
   } as unknown as NodeContext["raft"];

@@ -1,13 +1,9 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import type {
-  PeerReply,
-  PeerRequest,
-  SnapshotChunk,
-  SnapshotChunkReply,
-} from "../../../../src/engine/node/peer-message.ts";
+import type { SnapshotChunk, SnapshotChunkReply } from "../../../../src/engine/node/peer-message.ts";
 import { SnapshotSender } from "../../../../src/engine/node/snapshots/snapshot-sender.ts";
-import { accepted, installReply, installSnapshot } from "../../raft/raft-values.ts";
+import { installReply, installSnapshot } from "../../raft/raft-values.ts";
+import { TransferRate } from "../../../../src/engine/node/snapshots/transfer-rate.ts";
 import { FakeContext } from "../fake-context.ts";
 
 /** A number is the next offset. */
@@ -18,7 +14,7 @@ class Leader extends FakeContext {
   readonly status = { role: "leader", currentTerm: 2, configuration: [{ id: 1, address: "", voter: true }] };
   readonly raft = { status: () => this.status };
   readonly snapshots = { chunkBytes: 10, transferBytesPerSecond: Infinity };
-  readonly sender = new SnapshotSender(this.context);
+  readonly sender = new SnapshotSender(this.context, new TransferRate(this.context));
   readonly answers: Answer[];
   readonly sent: string[] = [];
   readonly transport = {
@@ -146,42 +142,4 @@ test("S4: transfers to one follower run one after the other, and stopping waits 
   expect(leader.sent).toEqual(["0+0 at 0", "0+0 at 50", "0+0 at 50"]);
   expect(await leader.outcomeOf(leader.sender.stop().then(() => leader.storage.openSources))).toBe(0);
   expect([await second, await third]).toEqual([null, null]);
-});
-
-test("S7: a follower that entries bring up to a checkpoint gets no chunks", async () => {
-  const kinds: string[] = [];
-  const leader = Object.assign(new Leader(), {
-    raftOptions: { maxBatchEntries: 4, maxBatchBytes: 1000 },
-    transport: {
-      send: (_to: number, { kind }: PeerRequest, settle: (reply: PeerReply) => void) => {
-        kinds.push(kind);
-        if (kind === "appendEntries") settle(accepted(2));
-      },
-    },
-  });
-  const info = { position: { index: 9, term: 1 }, totalBytes: 25, checksum: "" };
-  leader.storage.snapshot = { info, bytes: Buffer.from("\n[]\n".padEnd(25)) };
-  expect(await leader.outcomeOf(leader.send())).toEqual(installReply(2, true));
-  expect([kinds, leader.events, leader.storage.openSources]).toEqual([["appendEntries"], [], 0]);
-});
-
-test.each([
-  ["an older snapshot", true, installReply(2, true)],
-  ["no snapshot", true, installReply(2, true)],
-  ["an older snapshot", false, null],
-])("P6: a leader whose disk has %s sends old entries only if it is full (%p)", async (has, isFull, reply) => {
-  const kinds: string[] = [];
-  const leader = Object.assign(new Leader(), {
-    raftOptions: { maxBatchEntries: 4, maxBatchBytes: 1000 },
-    diskSpace: { isFull },
-    transport: {
-      send: (_to: number, { kind }: PeerRequest, settle: (reply: PeerReply) => void) => {
-        kinds.push(kind);
-        settle(accepted(2));
-      },
-    },
-  });
-  if (has === "no snapshot") leader.storage.snapshot = null;
-  expect(await leader.outcomeOf(leader.send(installSnapshot(2, [12, 2])))).toEqual(reply);
-  expect([kinds, leader.storage.openSources]).toEqual([isFull ? ["appendEntries"] : [], 0]);
 });

@@ -7,7 +7,7 @@ import type { RaftStatus } from "../../../../src/engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { applyAll } from "../../kv/machines.ts";
-import { MEMBERS, noop } from "../../storage/sample-log.ts";
+import { MEMBERS } from "../../storage/sample-log.ts";
 import { RAISE } from "../../storage/sample-member.ts";
 import { FakeContext } from "../fake-context.ts";
 import { tidy } from "../../kv/stores.ts";
@@ -23,7 +23,6 @@ class Server extends FakeContext {
     status: () => this.status,
     configurationAt: () => MEMBERS,
     termAt: () => 1,
-    entryAt: (index: number) => noop(index, 1),
     compact: (snapshot: SnapshotPosition, through: number) => {
       if (snapshot.index <= this.status.snapshotIndex) return false;
       this.status.snapshotIndex = snapshot.index;
@@ -76,6 +75,7 @@ test.each([
   const server = new Server();
   Object.assign(server.snapshots, { keepEntries, bytes: 320 });
   server.raft.replicatedIndex = replicatedIndex;
+  server.storage.firstIndexWithin = (index, maxBytes) => index + 1 - maxBytes / 32;
   await server.turn(100);
   expect([server.discarded, server.wakes]).toEqual([[through], 1]);
 });

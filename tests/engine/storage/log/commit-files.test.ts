@@ -1,11 +1,12 @@
 import { expect, test } from "bun:test";
+import { termsOf } from "../../../../src/engine/raft/persistent-state.ts";
 import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { COMMIT_HINT, CommitFiles, STOP_MARK } from "../../../../src/engine/storage/log/commit-files.ts";
 import { isServerData } from "../../../../src/engine/storage/server-files.ts";
 import { onBothFileSystems } from "../fs/both-file-systems.ts";
 import { noop } from "../sample-log.ts";
 
-const LOG = { base: ORIGIN, entries: [noop(1, 1), noop(2, 1)] };
+const LOG = termsOf({ base: ORIGIN, entries: [noop(1, 1), noop(2, 1)] });
 
 onBothFileSystems((fresh) => {
   test("P12: a stop mark counts for one start, and the hint stays", async () => {

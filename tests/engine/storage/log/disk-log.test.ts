@@ -3,6 +3,7 @@ import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { encodeLogFileHeader, readLogFile } from "../../../../src/engine/storage/log/log-file.ts";
 import { DiskLog, type LogParts } from "../../../../src/engine/storage/log/disk-log.ts";
+import { ReplacedFiles } from "../../../../src/engine/storage/retention/replaced-files.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { read } from "../recovery/damaged-server.ts";
 import { encodeLogRecord, IDENTITY, noop, puts } from "../sample-log.ts";
@@ -21,6 +22,7 @@ async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
     fs,
     directory: "/log",
     owner: IDENTITY,
+    replaced: new ReplacedFiles(fs, "/log", IDENTITY),
     saveNames: async (names, syncNamed) => {
       await syncNamed?.();
       saved.push(names);
@@ -28,7 +30,7 @@ async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
   };
   const log = await DiskLog.open(
     parts,
-    { base: ORIGIN, entries: [], logFiles: [], end: 0, tornBytes: 0, paddingBytes: 0 },
+    { base: ORIGIN, logFiles: [], end: 0, tornBytes: 0, paddingBytes: 0 },
     { maxLogFileBytes },
   );
   await log.append(entries);
@@ -86,7 +88,13 @@ test.each(["deleted", "cut", "extended"])(
     const content = { ...readLogFile(path, bytes, IDENTITY), base: ORIGIN, logFiles: log.logFiles };
     if (change === "deleted") await fs.removeFile(path);
     else await fs.writeFile(path, change === "cut" ? bytes.subarray(0, 100) : Buffer.concat([bytes, bytes]));
-    const parts = { fs, directory: "/log", owner: IDENTITY, saveNames: async () => {} };
+    const parts = {
+      fs,
+      directory: "/log",
+      owner: IDENTITY,
+      replaced: new ReplacedFiles(fs, "/log", IDENTITY),
+      saveNames: async () => {},
+    };
     await expect(DiskLog.open(parts, content, {})).rejects.toThrow(`${path} was deleted, moved or replaced`);
     expect(fs.exists(path)).toBe(change !== "deleted");
   },

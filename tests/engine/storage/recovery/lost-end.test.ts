@@ -193,7 +193,9 @@ test("P17: a crash at any step of cutting a lost end leaves a member that abstai
 test("P17: a last log file that may not be read is no lost end, so forcing does not drop it", async () => {
   const { disk, fs } = await ended("kill");
   const refusing = disk.mount(({ name, path }) =>
-    name === "readFile" && path === FIRST ? { kind: "refuse", message: "EACCES: permission denied" } : null,
+    /^(?:readFile|openRead)/.test(name) && path === FIRST
+      ? { kind: "refuse", message: "EACCES: permission denied" }
+      : null,
   );
   await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
   const forcing = { clusterId: "forced", bump: 0, check: async () => {} };

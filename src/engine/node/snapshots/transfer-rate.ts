@@ -1,0 +1,20 @@
+import type { NodeContext } from "../node-parts.ts";
+
+/** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond` (S6). */
+export class TransferRate {
+  readonly #node: Pick<NodeContext, "clock" | "snapshots">;
+  #nextMs = 0;
+
+  constructor(node: Pick<NodeContext, "clock" | "snapshots">) {
+    this.#node = node;
+  }
+
+  /** Reserves time to send so many bytes. Returns how many milliseconds from now it begins. */
+  reserve(bytes: number): number {
+    const { clock, snapshots } = this.#node;
+    const nowMs = clock.nowMs();
+    const startMs = Math.max(nowMs, this.#nextMs);
+    this.#nextMs = startMs + bytes / (snapshots.transferBytesPerSecond / 1000);
+    return startMs - nowMs;
+  }
+}

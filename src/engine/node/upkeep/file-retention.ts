@@ -1,0 +1,214 @@
+/**
+ * Tells the retention rule (storage/retention/retention-rule.ts) who holds the files that checkpoints have replaced. In this order:
+ *
+ *   a repair     The log has copies of values. It is held while a segment is damaged, and at the only voter until the segments are read back (P15).
+ *   an archive   From the first entry that it lacks, however long its agent is silent.
+ *   a follower   From the first entry that it lacks, until a snapshot costs less.
+ *   a copy       A tool that copies the directory lists it first. Without a listed file, the copy has neither that nor its replacement (P20).
+ *
+ * No hold is written down. After a start, the files that are left show what was held, and they stay until the holders are known again.
+ */
+import { isDiskFull } from "../../../base/errors.ts";
+import { votersOf } from "../../raft/configuration.ts";
+import type { LogIndex } from "../../raft/entry.ts";
+import type { ReplacedFiles, RetentionPolicy } from "../../storage/retention/replaced-files.ts";
+import { applyRetentionRule, type Hold, type ReplacedFile } from "../../storage/retention/retention-rule.ts";
+import type { Timer } from "../clock.ts";
+import type { ArchiveProgress } from "../feed/archive-progress.ts";
+import type { HoldOptions, NodeContext } from "../node-parts.ts";
+
+const MIB = 1024 * 1024;
+
+const DEFAULT_HOLDS: HoldOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
+/** The budget of a large store, whose snapshots and copies take longer. */
+const DATA_SHARE = 1 / 4;
+/** A follower catches up from the log of so many checkpoints, even if the data is smaller. */
+const CATCH_UP_CHECKPOINTS = 4;
+
+/** Damage can last, and must not take the whole budget from the archives. */
+const REPAIR_SHARE = 1 / 2;
+
+/** No member knows whether a copy is running. So a copy gets only this share of the budget for log files, and nothing on a small disk. */
+const COPY_SHARE = 1 / 4;
+const COPY_FREE_BYTES = 1024 * MIB;
+const COPIED_BYTES_PER_MS = 20_000;
+
+const SWEEP_MS = 1000;
+/** Between two pieces that are read back: at most 200 MB/s. */
+const READ_BACK_MS = 5;
+
+/** Returns the size of the old log files above which a follower that lacks the entry `from` gets the snapshot. */
+export function maxCatchUpBytes({ storage, snapshots }: NodeContext, from: LogIndex): number {
+  const { position, totalBytes = 0 } = storage.snapshotInfo ?? {};
+  const isRecent = (position?.index ?? 0) - from < CATCH_UP_CHECKPOINTS * snapshots.entries;
+  return Math.max(totalBytes, isRecent ? CATCH_UP_CHECKPOINTS * snapshots.bytes : 0);
+}
+
+export class FileRetention implements RetentionPolicy {
+  readonly #node: NodeContext;
+  readonly #options: HoldOptions;
+  readonly #files: ReplacedFiles;
+  readonly #archives: ArchiveProgress;
+  /** The entry from which each holder needed the log when it last lost a file. */
+  readonly #dropped = new Map<string, LogIndex>();
+  /** The values of the entries up to here were read back from the segments. */
+  #readBackIndex: LogIndex = 0;
+  #isReadBackDue = false;
+  #timer: Timer | null = null;
+  #running: Promise<void> | null = null;
+  #isStopped = false;
+
+  constructor(node: NodeContext, files: ReplacedFiles, archives: ArchiveProgress) {
+    this.#node = node;
+    this.#options = node.holds ?? DEFAULT_HOLDS;
+    this.#files = files;
+    this.#archives = archives;
+    files.policy = this;
+    if (!files.isEmpty) this.#plan(SWEEP_MS);
+  }
+
+  nowMs(): number {
+    return this.#node.clock.nowMs();
+  }
+
+  toDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[] {
+    const budgetBytes = this.#budgetBytes();
+    const others = [...this.#readerHolds(), ...this.#copyHolds(budgetBytes)];
+    const { toDelete, dropped } = applyRetentionRule(
+      files,
+      [...this.#repairHolds(budgetBytes), ...others],
+      budgetBytes,
+    );
+    for (const hold of dropped) this.#report(hold, budgetBytes);
+    // The segments are read back as late as possible, so that the log outlasts all damage until its last moment.
+    const withoutRepair = applyRetentionRule(files, others, budgetBytes);
+    this.#isReadBackDue =
+      this.#isOnlyVoter && withoutRepair.toDelete.some((file) => file.lastIndex > this.#readBackIndex);
+    if (toDelete.length < files.length) this.#plan(SWEEP_MS);
+    return toDelete;
+  }
+
+  /** Called with the chores. A disk that is full gets the space back at once. */
+  update(): void {
+    if (!this.#files.isEmpty && !this.#isStopped && this.#budgetBytes() === 0)
+      this.#files.sweep().catch(this.#node.fail);
+  }
+
+  /** Resolves when this object no longer uses the storage. Only the files of lasting holds stay. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    await this.#running;
+    await this.#files.sweep();
+  }
+
+  get #dataBytes(): number {
+    return this.#node.storage.snapshotInfo?.totalBytes ?? 0;
+  }
+
+  get #isOnlyVoter(): boolean {
+    return votersOf(this.#node.raft.status().configuration).length === 1;
+  }
+
+  /** The files never take more of the disk than they leave for new data. */
+  #budgetBytes(): number {
+    const { isExhausted, availableBytes } = this.#node.diskSpace;
+    if (isExhausted) return 0;
+    return Math.min(availableBytes, Math.max(this.#options.budgetBytes, DATA_SHARE * this.#dataBytes));
+  }
+
+  /** The oldest files are the most likely to be from before the damage. */
+  #repairHolds(budgetBytes: number): readonly Hold[] {
+    if (this.#node.storage.hasDamagedValues)
+      return [logHold("the repair of damaged values", 1, REPAIR_SHARE * budgetBytes, "oldest")];
+    if (!this.#isOnlyVoter) return [];
+    return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
+  }
+
+  /** Holders that are known to lack an entry come first. The others may lack any, and keep the newest files. */
+  #readerHolds(): readonly Hold[] {
+    const { raft } = this.#node;
+    const known: Hold[] = [];
+    const unknown: Hold[] = [];
+    for (const [name, from] of this.#archives.neededIndexes) {
+      if (from === 0) unknown.push(logHold(`archive ${name}`, 1, Infinity, "newest"));
+      else known.push(logHold(`archive ${name}`, from, Infinity, "none"));
+    }
+    for (const [id, promised] of raft.promisedIndexes) {
+      if (promised === 0) unknown.push(logHold(null, 1, maxCatchUpBytes(this.#node, Infinity), "newest"));
+      else
+        known.push(logHold(`member ${id}`, promised + 1, maxCatchUpBytes(this.#node, promised + 1), "none"));
+    }
+    // This member may be elected. After its start, it also may not have replayed the names of the archives yet.
+    if (raft.leaderId === null) unknown.push(logHold(null, 1, Infinity, "newest"));
+    // Once the first file of a hold is gone, the later ones are of no use to it.
+    return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
+  }
+
+  #copyHolds(budgetBytes: number): readonly Hold[] {
+    const { copyMs } = this.#options;
+    if (copyMs === 0 || this.#isStopped || this.#node.diskSpace.availableBytes < COPY_FREE_BYTES) return [];
+    const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / COPIED_BYTES_PER_MS };
+    const hold = { holder: null, needs, ifTooLarge: "newest" } as const;
+    // Checkpoints come first: they are small, and tools that sort by name read them after all segments.
+    return [
+      { ...hold, kinds: ["checkpoint"], maxBytes: Infinity },
+      { ...hold, kinds: ["log"], maxBytes: COPY_SHARE * budgetBytes },
+      { ...hold, kinds: ["segment"], maxBytes: Infinity },
+    ];
+  }
+
+  #hasLostFile(hold: Hold): boolean {
+    return hold.holder !== null && this.#dropped.get(hold.holder) === fromIndexOf(hold);
+  }
+
+  #report(hold: Hold, budgetBytes: number): void {
+    const { holder, maxBytes } = hold;
+    if (holder === null || this.#hasLostFile(hold)) return;
+    this.#dropped.set(holder, fromIndexOf(hold));
+    this.#node.onEvent({
+      kind: "holdDropped",
+      holder,
+      maxBytes: Math.floor(Math.min(maxBytes, budgetBytes)),
+    });
+  }
+
+  #plan(delayMs: number): void {
+    if (this.#isStopped || this.#timer !== null) return;
+    this.#timer = this.#node.clock.setTimer(delayMs, () => {
+      this.#running = this.#step().then((nextMs) => {
+        this.#timer = null;
+        return this.#files.isEmpty ? undefined : this.#plan(nextMs);
+      }, this.#node.fail);
+    });
+  }
+
+  /** Resolves to the pause before the next step. */
+  async #step(): Promise<number> {
+    if (this.#isReadBackDue) {
+      try {
+        const index = await this.#node.storage.readBack();
+        if (index === null) return READ_BACK_MS;
+        this.#readBackIndex = index;
+      } catch (error) {
+        if (!isDiskFull(error)) throw error;
+      }
+    }
+    const wasDue = this.#isReadBackDue;
+    await this.#files.sweep();
+    return this.#isReadBackDue && !wasDue ? READ_BACK_MS : SWEEP_MS;
+  }
+}
+
+function logHold(
+  holder: Hold["holder"],
+  fromIndex: LogIndex,
+  maxBytes: number,
+  ifTooLarge: Hold["ifTooLarge"],
+): Hold {
+  return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
+}
+
+function fromIndexOf({ needs }: Hold): LogIndex {
+  return "fromIndex" in needs ? needs.fromIndex : 0;
+}

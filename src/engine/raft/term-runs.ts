@@ -1,0 +1,90 @@
+import { assert, AssertionError, defined } from "../../base/assert.ts";
+import { firstWhere } from "../../base/bisect.ts";
+import type { LogIndex, Term } from "./entry.ts";
+import type { SnapshotPosition } from "./snapshot-position.ts";
+
+/** The terms of successive entries. It stores only where each term begins, so its size does not grow with the entries. */
+export class TermRuns {
+  #base: SnapshotPosition;
+  #lastIndex: LogIndex;
+  #lastTerm: Term;
+  /** The first entry of each term that is later than the base's, ascending. */
+  #starts: SnapshotPosition[] = [];
+
+  /** `base` is the entry before the first one. */
+  constructor(base: SnapshotPosition) {
+    this.#base = base;
+    this.#lastIndex = base.index;
+    this.#lastTerm = base.term;
+  }
+
+  get base(): SnapshotPosition {
+    return this.#base;
+  }
+
+  /** The index of the last entry. Without entries, that of the base. */
+  get lastIndex(): LogIndex {
+    return this.#lastIndex;
+  }
+
+  /** The term of the last entry. Without entries, that of the base. */
+  get lastTerm(): Term {
+    return this.#lastTerm;
+  }
+
+  /** Returns null before the base and after the last entry. */
+  termAt(index: LogIndex): Term | null {
+    if (index < this.#base.index || index > this.#lastIndex) return null;
+    return index >= (this.#starts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#earlierTermAt(index);
+  }
+
+  #earlierTermAt(index: LogIndex): Term {
+    const starts = this.#starts;
+    const later = firstWhere(0, starts.length, (at) => (starts[at]?.index ?? 0) > index);
+    return (starts[later - 1] ?? this.#base).term;
+  }
+
+  /** Returns the first index after the base whose term is at least `term`, or lastIndex + 1. */
+  firstIndexOfTerm(term: Term): LogIndex {
+    if (term <= this.#base.term) return this.#base.index + 1;
+    return this.#starts.find((start) => start.term >= term)?.index ?? this.#lastIndex + 1;
+  }
+
+  /** Adds the entry that follows the last one. */
+  append(index: LogIndex, term: Term): void {
+    if (index !== this.#lastIndex + 1)
+      throw new AssertionError(`entry ${index} does not follow ${this.#lastIndex}`);
+    if (term < this.#lastTerm)
+      throw new AssertionError(`entry ${index}: term ${term} after ${this.#lastTerm}`);
+    if (term > this.#lastTerm) this.#starts.push({ index, term });
+    this.#lastIndex = index;
+    this.#lastTerm = term;
+  }
+
+  /** Adds the entries of `next`, whose base is the last entry. */
+  extend(next: TermRuns): void {
+    const { index, term } = next.base;
+    assert(index === this.#lastIndex && term === this.#lastTerm, "the terms follow the last entry");
+    this.#starts = this.#starts.concat(next.#starts);
+    this.#lastIndex = next.lastIndex;
+    this.#lastTerm = next.lastTerm;
+  }
+
+  /** Removes the entry at `from` and all after it. */
+  truncate(from: LogIndex): void {
+    assert(
+      from > this.#base.index && from <= this.#lastIndex,
+      `cannot truncate ${from} of ${this.#lastIndex}`,
+    );
+    this.#lastTerm = defined(this.termAt(from - 1), "an entry within the log");
+    this.#lastIndex = from - 1;
+    this.#starts = this.#starts.filter(({ index }) => index < from);
+  }
+
+  /** Forgets the entries up to `through`, which becomes the base. */
+  compact(through: LogIndex): void {
+    const term = defined(this.termAt(through), `cannot compact ${through} of ${this.#lastIndex}`);
+    this.#base = { index: through, term };
+    this.#starts = this.#starts.filter(({ index }) => index > through);
+  }
+}

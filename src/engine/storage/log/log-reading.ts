@@ -1,0 +1,121 @@
+/** Reads log files in slices, and checks each record. It serves followers, the backup agent, the scrubber and a start. */
+import { isDamage } from "../../../base/errors.ts";
+import type { Entry, LogIndex } from "../../raft/entry.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import { TermRuns } from "../../raft/term-runs.ts";
+import type { FileSystem, ReadFile } from "../fs/file-system.ts";
+import { nullIfUnreadable } from "../read-outcome.ts";
+import {
+  MAX_HEADER_BYTES,
+  readOwnHeader,
+  withoutPadding,
+  type LogFile,
+  type LogFileContent,
+  type LogOwner,
+} from "./log-file.ts";
+import { decodeLogRecord, END } from "./log-record.ts";
+
+/** Decoding a slice of small entries delays other work by about a millisecond. */
+const SLICE_BYTES = 256 * 1024;
+
+/**
+ * Reads entries that are written to the log file. Resolves to null if it is gone, or if one of them is damaged or unreadable. Rejects with
+ * RaftKvError "diskFull" if there is no free file descriptor.
+ */
+export async function readEntries(
+  fs: FileSystem,
+  path: string,
+  { firstIndex, terms, offsets, end: fileEnd }: LogFile,
+  from: LogIndex,
+  limits: EntryLimits,
+): Promise<FetchedEntries | null> {
+  const first = from - firstIndex;
+  const start = offsets[first] ?? fileEnd;
+  const limit = Math.min(offsets.length, first + limits.maxEntries, limits.through + 1 - firstIndex);
+  let end = first + 1;
+  while (end < limit && (offsets[end + 1] ?? fileEnd) - start <= limits.maxBytes) end += 1;
+  const length = (offsets[end] ?? fileEnd) - start;
+  const bytes = await withFile(fs, path, (file) => readBuffer(file, start, length)).catch(nullIfUnreadable);
+  const previousTerm = terms.termAt(from - 1);
+  if (bytes === null || previousTerm === null) return null;
+  const entries: Entry[] = [];
+  const decodedBytes = decodeRecords(bytes, (entry) => {
+    entries.push(entry);
+    return entry.index === from + entries.length - 1 && entry.term === terms.termAt(entry.index);
+  });
+  if (decodedBytes !== length || entries.length !== end - first) return null;
+  return { previous: { index: from - 1, term: previousTerm }, entries };
+}
+
+/**
+ * Reads a whole log file, and keeps only the entries that `keeps` selects. Resolves to null if it is missing, or has anything but
+ * intact records and padding: `readIntactPart` can tell why. Rejects as FileSystem, and for a foreign file as `readLogFile` throws.
+ */
+export function scanIntactFile(
+  fs: FileSystem,
+  path: string,
+  owner: LogOwner,
+  keeps: (entry: Entry) => boolean,
+): Promise<LogFileContent | null> {
+  return withFile(fs, path, (file) => scan(file, path, owner, keeps)).catch((error: unknown) => {
+    if (isDamage(error)) return null;
+    throw error;
+  });
+}
+
+async function scan(
+  file: ReadFile,
+  path: string,
+  owner: LogOwner,
+  keeps: (entry: Entry) => boolean,
+): Promise<LogFileContent | null> {
+  const { header, headerEnd } = readOwnHeader(path, await readBuffer(file, 0, MAX_HEADER_BYTES), owner);
+  const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
+  const entries: Entry[] = [];
+  const offsets: number[] = [];
+  let end = headerEnd;
+  const add = (entry: Entry, offset: number): boolean => {
+    if (entry.index !== terms.lastIndex + 1 || entry.term < terms.lastTerm) return false;
+    terms.append(entry.index, entry.term);
+    offsets.push(end + offset);
+    if (keeps(entry)) entries.push(entry);
+    return true;
+  };
+  for (let sliceBytes = SLICE_BYTES; ;) {
+    const bytes = await readBuffer(file, end, sliceBytes);
+    const decodedBytes = decodeRecords(bytes, add);
+    end += decodedBytes;
+    const rest = bytes.subarray(decodedBytes);
+    if (rest.includes(END)) return null;
+    if (bytes.length < sliceBytes) {
+      if (withoutPadding(rest).length > 0) return null;
+      return { header, entries, terms, offsets, end, tornBytes: 0, paddingBytes: rest.length };
+    }
+    // A slice that is hardly longer than a record would read most bytes twice.
+    if (rest.length > sliceBytes / 2) sliceBytes *= 2;
+  }
+}
+
+/** Decodes records until one is incomplete or damaged, or `accepts` returns false for it. Returns where that one starts. */
+function decodeRecords(bytes: Buffer, accepts: (entry: Entry, offset: number) => boolean): number {
+  for (let start = 0; ;) {
+    const end = bytes.indexOf(END, start);
+    const record = end === -1 ? null : decodeLogRecord(bytes, start, end);
+    if (record === null || !accepts(record.entry, start)) return start;
+    start = end + 1;
+  }
+}
+
+async function withFile<T>(
+  fs: FileSystem,
+  path: string,
+  read: (file: ReadFile) => Promise<T>,
+): Promise<T | null> {
+  const file = await fs.openRead(path);
+  return file === null ? null : read(file).finally(() => file.close());
+}
+
+async function readBuffer(file: ReadFile, offset: number, maxBytes: number): Promise<Buffer> {
+  const bytes = await file.read(offset, maxBytes);
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+}

@@ -1,0 +1,41 @@
+import { RaftKvError } from "../../../base/errors.ts";
+import type { Entry, LogIndex } from "../../raft/entry.ts";
+import type { SavedLog } from "../../raft/persistent-state.ts";
+import { TermRuns } from "../../raft/term-runs.ts";
+import type { DiskLog } from "../log/disk-log.ts";
+import type { RecoveredLog } from "./log-recovery.ts";
+
+const SLICE_BYTES = 1024 * 1024;
+
+/**
+ * Reads the entries that the core needs in memory at a start: those after `commitIndex`, and at least the last one and the last
+ * `windowBytes`. `found` has the entries with a configuration. Rejects with RaftKvError.
+ */
+export async function loadWindow(
+  log: DiskLog,
+  directory: string,
+  found: RecoveredLog,
+  commitIndex: LogIndex,
+  windowBytes: number,
+): Promise<SavedLog> {
+  const { base, last } = found;
+  const wanted = Math.min(commitIndex + 1, last.index, log.firstIndexWithin(last.index, windowBytes));
+  const start = Math.max(base.index + 1, wanted);
+  const entries: Entry[] = [];
+  for (let from = start; from <= last.index; from = start + entries.length) {
+    const read = await log.read(from, { through: last.index, maxEntries: Infinity, maxBytes: SLICE_BYTES });
+    // The entry has just passed its check, so this is no proof of damage.
+    if (read === null)
+      throw new RaftKvError("io", `${directory}: entry ${from} of the log can no longer be read`);
+    for (const entry of read.entries) entries.push(entry);
+  }
+  if (start === base.index + 1) return { base, entries };
+  const terms = new TermRuns(base);
+  terms.extend(found.terms);
+  terms.truncate(start);
+  return {
+    base,
+    older: { terms, configurations: found.entries.filter(({ index }) => index < start) },
+    entries,
+  };
+}

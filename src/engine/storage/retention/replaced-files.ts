@@ -1,0 +1,167 @@
+/**
+ * The files that a checkpoint has replaced, until the retention rule lets them go. The state file does not name them, so a start reads
+ * none of their entries, and their damage never stops a member. Earlier releases delete them as left-overs.
+ */
+import { isDiskFull, nullIfExpected } from "../../../base/errors.ts";
+import type { LogIndex } from "../../raft/entry.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { removeFile } from "../fs/removal.ts";
+import type { LogFile, LogOwner } from "../log/log-file.ts";
+import { readEntries, scanIntactFile } from "../log/log-reading.ts";
+import { outcomeOf } from "../read-outcome.ts";
+import type { LeftOvers } from "../recovery/left-overs.ts";
+import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
+import { bytesOf, type ReplacedFile } from "./retention-rule.ts";
+
+/** Knows the holders. */
+export interface RetentionPolicy {
+  nowMs(): number;
+  /** Returns the files that may be deleted now. */
+  toDelete(files: readonly ReplacedFile[]): readonly ReplacedFile[];
+}
+
+const KEEP_NOTHING: RetentionPolicy = { nowMs: () => 0, toDelete: (files) => files };
+
+interface OldLogFile extends ReplacedFile {
+  readonly name: string;
+  readonly firstIndex: LogIndex;
+  /** Set by the first read, because most files are never read. null: the file is damaged, or of another cluster. */
+  scanned?: Promise<LogFile | null> | undefined;
+}
+
+export class ReplacedFiles {
+  policy = KEEP_NOTHING;
+  readonly #fs: FileSystem;
+  readonly #directory: string;
+  readonly #owner: LogOwner;
+  /** The oldest first. */
+  #files: readonly (ReplacedFile | OldLogFile)[] = [];
+  #sweeping = Promise.resolve();
+
+  constructor(fs: FileSystem, directory: string, owner: LogOwner) {
+    this.#fs = fs;
+    this.#directory = directory;
+    this.#owner = owner;
+  }
+
+  get isEmpty(): boolean {
+    return this.#files.length === 0;
+  }
+
+  /** Returns the size of the log files that have the entry `from` or later ones. */
+  logBytesFrom(from: LogIndex): number {
+    return bytesOf(this.#files.filter(({ lastIndex }) => lastIndex >= from));
+  }
+
+  /**
+   * Takes over the old log files that a start has found, so that holds outlast a restart. Resolves to the other left-overs.
+   *
+   * A crash while a leader's snapshot is installed leaves log files whose entries may never have been committed. So the files count only
+   * if the last one has `base`, the entry before the log (Log Matching, Raft §5.3).
+   */
+  async adopt(leftOvers: LeftOvers, base: SnapshotPosition): Promise<LeftOvers> {
+    const { replaced = [], collected = [] } = leftOvers;
+    const names = replaced.filter((name) => isLogFile(name) && !collected.includes(name));
+    const newest = names.at(-1);
+    if (newest === undefined || (await this.#scan(newest))?.terms.termAt(base.index) !== base.term)
+      return leftOvers;
+    const files: OldLogFile[] = [];
+    for (const [at, name] of names.entries()) {
+      const next = names[at + 1];
+      const lastIndex = next === undefined ? base.index : firstIndexOfLogFile(next) - 1;
+      const bytes = (await this.#sizeOf(this.#pathOf(name))) ?? 0;
+      files.push(this.#oldLogFile(name, lastIndex, bytes, -Infinity));
+    }
+    this.#files = files;
+    return { ...leftOvers, names: leftOvers.names.filter((name) => !names.includes(name)) };
+  }
+
+  /** Takes over log files that have left the log. They can be read here from the moment of the call. Rejects as FileSystem. */
+  async addLogFiles(logFiles: readonly LogFile[]): Promise<void> {
+    const nowMs = this.policy.nowMs();
+    const filled = logFiles.filter(({ offsets }) => offsets.length > 0);
+    await this.#add(
+      filled.map(({ name, terms, end }) => this.#oldLogFile(name, terms.lastIndex, end, nowMs)),
+    );
+    // The next log file gets the name of an empty one.
+    for (const { name, offsets } of logFiles)
+      if (offsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
+  }
+
+  /** Takes over another file, whose name is never used again. Rejects as FileSystem. */
+  async add(kind: "segment" | "checkpoint", path: string, knownBytes?: number): Promise<void> {
+    const bytes = knownBytes ?? (await this.#sizeOf(path));
+    if (bytes === null) await removeFile(this.#fs, path, "covered");
+    else await this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
+  }
+
+  /** Deletes the files that nothing holds. A file that cannot be deleted is left to the next start. */
+  sweep(): Promise<void> {
+    const unheld = this.#takeUnheld(this.#files);
+    if (unheld.length > 0) this.#sweeping = this.#sweeping.then(() => this.#deleteAll(unheld));
+    return this.#sweeping;
+  }
+
+  /** Implements Storage.readLog for the entries before the log. */
+  async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
+    const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
+    if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
+    file.scanned ??= this.#scan(file.name).catch((error: unknown) => {
+      file.scanned = undefined;
+      throw error;
+    });
+    const logFile = await file.scanned;
+    if (logFile === null) return null;
+    return readEntries(this.#fs, file.path, logFile, from, {
+      ...limits,
+      through: Math.min(limits.through, file.lastIndex),
+    });
+  }
+
+  async close(): Promise<void> {
+    await this.#sweeping;
+  }
+
+  /** The log waits for this, so it deletes only among the new files. */
+  async #add(added: readonly ReplacedFile[]): Promise<void> {
+    this.#files = [...this.#files, ...added];
+    for (const { path } of this.#takeUnheld(added)) await removeFile(this.#fs, path, "covered");
+  }
+
+  #takeUnheld(among: readonly ReplacedFile[]): readonly ReplacedFile[] {
+    const unheld = this.policy.toDelete(this.#files).filter((file) => among.includes(file));
+    this.#files = this.#files.filter((file) => !unheld.includes(file));
+    return unheld;
+  }
+
+  async #deleteAll(files: readonly ReplacedFile[]): Promise<void> {
+    for (const { path } of files) await removeFile(this.#fs, path, "covered").catch(nullIfExpected);
+  }
+
+  async #scan(name: string): Promise<LogFile | null> {
+    const path = this.#pathOf(name);
+    const found = await outcomeOf(() => scanIntactFile(this.#fs, path, this.#owner, () => false));
+    if (found.kind !== "intact" && isDiskFull(found.error)) throw found.error;
+    if (found.kind !== "intact" || found.value === null) return null;
+    const { header, terms, offsets, end } = found.value;
+    const { firstIndex } = header;
+    return firstIndex === firstIndexOfLogFile(name) ? { name, firstIndex, terms, offsets, end } : null;
+  }
+
+  async #sizeOf(path: string): Promise<number | null> {
+    const file = await this.#fs.openRead(path).catch(nullIfExpected);
+    await file?.close();
+    return file?.size ?? null;
+  }
+
+  #oldLogFile(name: string, lastIndex: LogIndex, bytes: number, sinceMs: number): OldLogFile {
+    const firstIndex = firstIndexOfLogFile(name);
+    return { kind: "log", name, path: this.#pathOf(name), firstIndex, lastIndex, bytes, sinceMs };
+  }
+
+  #pathOf(name: string): string {
+    return `${this.#directory}/${name}`;
+  }
+}

@@ -1,0 +1,54 @@
+import { expect, test } from "bun:test";
+import * as fc from "fast-check";
+import {
+  applyRetentionRule,
+  bytesOf,
+  type Hold,
+  type ReplacedFile,
+} from "../../../../src/engine/storage/retention/retention-rule.ts";
+
+const FILES = [..."ABCD"].map((path, at): ReplacedFile => ({
+  kind: "log",
+  path,
+  bytes: 16,
+  sinceMs: at,
+  lastIndex: 10 * (at + 1),
+}));
+
+function hold(
+  holder: string,
+  fromIndex: number,
+  ifTooLarge: Hold["ifTooLarge"] = "none",
+  maxBytes = Infinity,
+): Hold {
+  return { holder, kinds: ["log"], needs: { fromIndex }, maxBytes, ifTooLarge };
+}
+
+test.each([
+  ["nothing is held", [], "ABCD", []],
+  ["a file stays up to its last entry", [hold("a", 20)], "A", []],
+  ["a hold that does not fit keeps nothing", [hold("a", 21), hold("b", 1)], "AB", ["b"]],
+  ["a file that several need counts once", [hold("a", 21), hold("b", 11)], "A", []],
+  ["a hold may keep the newest files", [hold("a", 1, "newest")], "A", ["a"]],
+  ["the first hold is served first", [hold("a", 1, "oldest", 32), hold("b", 21)], "CD", ["a", "b"]],
+  ["a hold is whole if others keep its files", [hold("a", 21, "none", 16), hold("b", 11)], "A", []],
+  ["a copy needs recent files", [{ ...hold("a", 0), needs: { afterMs: 1 } }], "AB", []],
+  ["a hold needs only its kinds", [{ ...hold("a", 1), kinds: ["segment"] }], "ABCD", []],
+] as const)("%s", (_, holds, deleted, holders) => {
+  const { toDelete, dropped } = applyRetentionRule(FILES, holds, 48);
+  expect(toDelete.map(({ path }) => path).join("")).toBe(deleted);
+  expect(dropped.map(({ holder }) => holder)).toEqual([...holders]);
+});
+
+test("what stays fits the budget, and a holder that loses a file is reported", () => {
+  const anyHold = fc.tuple(fc.nat(50), fc.constantFrom("none", "oldest", "newest"), fc.nat(80));
+  fc.assert(
+    fc.property(fc.array(anyHold, { maxLength: 4 }), fc.nat(80), (drawn, budgetBytes) => {
+      const holds = drawn.map((fields, at) => hold(`${at}`, ...fields));
+      const { toDelete, dropped } = applyRetentionRule(FILES, holds, budgetBytes);
+      expect(bytesOf(FILES) - bytesOf(toDelete)).toBeLessThanOrEqual(budgetBytes);
+      const losers = drawn.map(([from]) => toDelete.some(({ lastIndex }) => lastIndex >= from));
+      expect(holds.map((each) => dropped.includes(each))).toEqual(losers);
+    }),
+  );
+});
