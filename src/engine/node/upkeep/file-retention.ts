@@ -28,9 +28,9 @@ const CATCH_UP_CHECKPOINTS = 4;
 /** Damage can last, and must not take the whole budget from the archives. */
 const REPAIR_SHARE = 1 / 2;
 
-/** No member knows whether a copy is running. So a copy gets only this share of the budget for log files, and nothing on a small disk. */
+/** No member knows whether a copy is running. So a copy gets only this share of the budget for log files, and little of the free space. */
 const COPY_SHARE = 1 / 4;
-const COPY_FREE_BYTES = 1024 * MIB;
+const COPY_FREE_SHARE = 1 / 16;
 const COPIED_BYTES_PER_MS = 20_000;
 
 const SWEEP_MS = 1000;
@@ -147,14 +147,16 @@ export class FileRetention implements RetentionPolicy {
 
   #copyHolds(budgetBytes: number): readonly Hold[] {
     const { copyMs } = this.#options;
-    if (copyMs === 0 || this.#isStopped || this.#node.diskSpace.availableBytes < COPY_FREE_BYTES) return [];
+    const { isTight, availableBytes } = this.#node.diskSpace;
+    if (copyMs === 0 || this.#isStopped || isTight) return [];
+    const maxBytes = COPY_FREE_SHARE * availableBytes;
     const needs = { afterMs: this.nowMs() - copyMs - this.#dataBytes / COPIED_BYTES_PER_MS };
-    const hold = { holder: null, needs, ifTooLarge: "newest" } as const;
+    const hold = { holder: null, needs, maxBytes, ifTooLarge: "newest" } as const;
     // Checkpoints come first: they are small, and tools that sort by name read them after all segments.
     return [
-      { ...hold, kinds: ["checkpoint"], maxBytes: Infinity },
-      { ...hold, kinds: ["log"], maxBytes: COPY_SHARE * budgetBytes },
-      { ...hold, kinds: ["segment"], maxBytes: Infinity },
+      { ...hold, kinds: ["checkpoint"] },
+      { ...hold, kinds: ["log"], maxBytes: Math.min(maxBytes, COPY_SHARE * budgetBytes) },
+      { ...hold, kinds: ["segment"] },
     ];
   }
 
