@@ -51,12 +51,9 @@ func steadyAt(t *trial, rate float64) string {
 	load := newSteadyLoad(t, rate)
 	load.during(func() { time.Sleep(*steadyFor) })
 	t.addPercentile("puts after the start", load.puts, 99)
-	before := t.cpuTimes()
+	before := t.totalCPUTime()
 	load.during(func() { time.Sleep(*steadyFor) })
-	var used time.Duration
-	for member, after := range t.cpuTimes() {
-		used += after - before[member]
-	}
+	used := t.totalCPUTime() - before
 	load.addFigures()
 	t.figures = append(t.figures, figure{"% of a core for a member", 100 * used.Seconds() / steadyFor.Seconds() / members, false})
 	return ""

@@ -27,14 +27,14 @@ type step struct {
 }
 
 var steps = []step{
-	{name: "fill", run: fill},
+	{name: "fill", run: withCPUTime(fill)},
 	{name: "grow", run: grow, isSlow: true, needsKeys: true},
 	{name: "list", run: list},
 	{name: "range", run: largeRange},
-	{name: "update", run: update},
+	{name: "update", run: withCPUTime(update)},
 	{name: "watches", run: watches},
-	{name: "gets", run: gets, needsKeys: true},
-	{name: "single", run: single},
+	{name: "gets", run: withCPUTime(gets), needsKeys: true},
+	{name: "single", run: withCPUTime(single)},
 	{name: "batches", run: batches},
 	{name: "leases", run: leases},
 	{name: "fanout", run: fanout},
@@ -75,8 +75,24 @@ var noise = func() string {
 
 func value(i int) string { return noise[i*1_000_003%(len(noise)-*valueSize):][:*valueSize] }
 
+// withCPUTime reports the time of a step, and the CPU time of all members for each of its operations. The client shares the cores
+// with the members, so the time alone understates the difference between two programs.
+func withCPUTime(run func(*trial) string) func(*trial) string {
+	return func(t *trial) string {
+		t.operations.Store(0)
+		before := t.totalCPUTime()
+		note := run(t)
+		used := t.totalCPUTime() - before
+		t.figures = append(t.figures,
+			figure{"s", time.Since(t.began).Seconds(), false},
+			figure{"µs of the members' CPU time for an operation", used.Seconds() * 1e6 / float64(t.operations.Load()), false})
+		return note
+	}
+}
+
 // try makes up to five attempts, and counts each that fails.
 func (t *trial) try(call func(context.Context) error) {
+	t.operations.Add(1)
 	for range 5 {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 		err := call(ctx)

@@ -24,7 +24,8 @@ type trial struct {
 	*launcher.Cluster
 	newcomer   atomic.Pointer[launcher.Member] // The member that the step "join" adds.
 	client     *etcd.Client
-	began      time.Time // A step resets it after its preparation.
+	began      time.Time    // A step resets it after its preparation.
+	operations atomic.Int64 // The calls of try.
 	failed     atomic.Int64
 	firstError atomic.Value
 	figures    []figure
@@ -137,4 +138,12 @@ func (t *trial) cpuTimes() (times []time.Duration) {
 		times = append(times, must(member.CPUTime()))
 	}
 	return times
+}
+
+// totalCPUTime returns what all members have used so far.
+func (t *trial) totalCPUTime() (total time.Duration) {
+	for _, used := range t.cpuTimes() {
+		total += used
+	}
+	return total
 }
