@@ -17,6 +17,7 @@
  *   -only follow-small
  *   -only follow-large            [-keys 250000]
  *   -only follow-cost             [-keys 250000] [-load 5s]
+ *   -only small-memory            [-steady 45s]; needs root
  *   -only endurance               [-endure 1h]
  *
  * `make sweep` passes -sweep, which runs scale/sweep.go instead of the steps.

@@ -184,6 +184,12 @@ const BENCHMARKS: readonly Part[] = [
     tools: ["root", "go", "strace"],
   },
   {
+    name: "benchmark/small-memory",
+    minutes: 3,
+    command: "make scale ARGS='-program raftkv -only small-memory'",
+    tools: ["root", "go"],
+  },
+  {
     name: "benchmark/sweep",
     minutes: 1,
     command: "make sweep ARGS='-report-only -cpu 1ms -only txn/puts'",

@@ -49,6 +49,7 @@ var goalSteps = []goalStep{
 	{"follow-small", followSmall},
 	{"follow-large", followLarge},
 	{"follow-cost", followCost},
+	{"small-memory", smallMemory},
 	{"endurance", endurance},
 }
 

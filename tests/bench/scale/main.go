@@ -125,7 +125,7 @@ func chosenSteps() (chosen []step, goals []goalStep) {
 		if *withTLS && slices.Contains(wanted, s.name) {
 			refuse("the step %s does not run with -tls", s.name)
 		}
-		isWanted := slices.Contains(wanted, s.name) || len(wanted) == 0 && s.name != "endurance"
+		isWanted := slices.Contains(wanted, s.name) || len(wanted) == 0 && s.name != "endurance" && s.name != "small-memory"
 		if *tools == "" || *withTLS || !isWanted {
 			continue
 		}

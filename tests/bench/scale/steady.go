@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -28,8 +27,8 @@ type steadyLoad struct {
 	rate       float64
 	lock       sync.Mutex
 	putsBegun  int
-	latest     [steadyKeys]int64 // For each key, the highest revision that an answer has shown.
-	putAt      map[int64]int     // The number of the put that has made each revision.
+	latest     []int64       // For each key, the highest revision that an answer has shown.
+	putAt      map[int64]int // The number of the put that has made each revision.
 	puts, gets []time.Duration
 }
 
@@ -48,7 +47,7 @@ func steadyLight(t *trial) string { return steadyAt(t, lightRate) }
 
 // steadyAt measures a new cluster from the moment at which it says that it is ready.
 func steadyAt(t *trial, rate float64) string {
-	load := newSteadyLoad(t, rate)
+	load := newSteadyLoad(t, rate, steadyKeys)
 	load.during(func() { time.Sleep(*steadyFor) })
 	t.addPercentile("puts after the start", load.puts, 99)
 	before := t.totalCPUTime()
@@ -61,7 +60,7 @@ func steadyAt(t *trial, rate float64) string {
 
 // rollout restarts one member after the other under the steady load, each a fifth of -steady after the last one is ready.
 func rollout(t *trial) string {
-	load := newSteadyLoad(t, steadyRate)
+	load := newSteadyLoad(t, steadyRate, steadyKeys)
 	pause := func() { time.Sleep(*steadyFor / 5) }
 	load.during(pause)
 	load.during(func() {
@@ -87,20 +86,13 @@ func withSlowDisk(member *launcher.Member) (undo func()) {
 
 // withHalfCore gives a member the CPU limit of a container. It needs root.
 func withHalfCore(member *launcher.Member) (undo func()) {
-	parent, limit := "/sys/fs/cgroup/cpu", "cpu.cfs_quota_us"
-	if _, err := os.Stat(parent); err != nil {
-		parent, limit = "/sys/fs/cgroup", "cpu.max"
-	}
-	group := must(os.MkdirTemp(parent, "raftkv-scale"))
-	must(0, os.WriteFile(filepath.Join(group, limit), []byte("50000"), 0))
-	member.Args = append([]string{"sh", "-c", `echo $$ >"$0"/cgroup.procs && exec "$@"`, group}, member.Args...)
-	return func() { must(0, os.Remove(group)) }
+	return inCgroup(member, "cpu", "cpu.cfs_quota_us", "cpu.max", 50_000)
 }
 
 func unchanged(*launcher.Member) (undo func()) { return func() {} }
 
-func newSteadyLoad(t *trial, rate float64) *steadyLoad {
-	return &steadyLoad{trial: t, rate: rate, putAt: map[int64]int{}}
+func newSteadyLoad(t *trial, rate float64, keys int) *steadyLoad {
+	return &steadyLoad{trial: t, rate: rate, latest: make([]int64, keys), putAt: map[int64]int{}}
 }
 
 // during replaces the times of the calls with those that begin while work runs.
@@ -147,9 +139,9 @@ func (l *steadyLoad) put(ctx context.Context) error {
 	l.lock.Lock()
 	number := l.putsBegun
 	l.putsBegun++
-	before := l.latest[number%steadyKeys]
+	before := l.latest[number%len(l.latest)]
 	l.lock.Unlock()
-	answer, err := l.client.Put(ctx, key(number%steadyKeys), numberedValue(number))
+	answer, err := l.client.Put(ctx, key(number%len(l.latest)), numberedValue(number))
 	if err == nil {
 		l.check(number, answer.Header.Revision, before+1)
 	}
@@ -159,7 +151,7 @@ func (l *steadyLoad) put(ctx context.Context) error {
 // get reads one of the last keys that were put, because a stale answer shows there.
 func (l *steadyLoad) get(ctx context.Context) error {
 	l.lock.Lock()
-	index := max(0, l.putsBegun-1-rand.IntN(4)) % steadyKeys
+	index := max(0, l.putsBegun-1-rand.IntN(4)) % len(l.latest)
 	before := l.latest[index]
 	l.lock.Unlock()
 	answer, err := l.client.Get(ctx, key(index))
@@ -171,7 +163,7 @@ func (l *steadyLoad) get(ctx context.Context) error {
 	}
 	found := string(answer.Kvs[0].Value)
 	number := must(strconv.Atoi(found[:numberDigits]))
-	if number%steadyKeys != index || found != numberedValue(number) {
+	if number%len(l.latest) != index || found != numberedValue(number) {
 		panic(fmt.Sprintf("%s has a value that nobody has put", key(index)))
 	}
 	l.check(number, answer.Kvs[0].ModRevision, before)
@@ -189,7 +181,7 @@ func (l *steadyLoad) check(number int, revision, least int64) {
 		panic(fmt.Sprintf("the puts %d and %d have both made revision %d", other, number, revision))
 	}
 	l.putAt[revision] = number
-	l.latest[number%steadyKeys] = max(l.latest[number%steadyKeys], revision)
+	l.latest[number%len(l.latest)] = max(l.latest[number%len(l.latest)], revision)
 }
 
 func (l *steadyLoad) addFigures() {
@@ -200,7 +192,11 @@ func (l *steadyLoad) addFigures() {
 }
 
 func (t *trial) addPercentile(what string, times []time.Duration, percent float64) {
+	t.figures = append(t.figures, figure{fmt.Sprintf("ms for %v %% of the %s", percent, what), percentile(times, percent), false})
+}
+
+// percentile returns milliseconds.
+func percentile(times []time.Duration, percent float64) float64 {
 	slices.Sort(times)
-	took := times[int(float64(len(times))*percent/100)]
-	t.figures = append(t.figures, figure{fmt.Sprintf("ms for %v %% of the %s", percent, what), took.Seconds() * 1000, false})
+	return times[int(float64(len(times))*percent/100)].Seconds() * 1000
 }

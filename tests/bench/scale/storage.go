@@ -10,7 +10,9 @@ import (
 	"unsafe"
 
 	etcd "go.etcd.io/etcd/client/v3"
+
 	"golang.org/x/sys/unix"
+	"raftkv/tests/harness/launcher"
 )
 
 // grow multiplies the keys by -grow, with transactions, which is quicker than fill. Before and after that, it measures single puts.
@@ -107,14 +109,7 @@ func insist(change func(context.Context) error) {
 func join(t *trial) string {
 	newcomer := t.Newcomer()
 	t.newcomer.Store(newcomer)
-	var id uint64
-	insist(func(ctx context.Context) error {
-		added, err := t.client.MemberAddAsLearner(ctx, []string{newcomer.PeerURL})
-		if err == nil {
-			id = added.Member.ID
-		}
-		return err
-	})
+	id := t.addLearner(newcomer)
 	stop := t.repeat(64, func(ctx context.Context, _, i int) error {
 		_, err := t.client.Put(ctx, key(i*7919%*keys), value(i))
 		return err
@@ -136,6 +131,17 @@ func join(t *trial) string {
 	must(0, os.RemoveAll(newcomer.DataDir))
 	t.began = time.Now().Add(-spent)
 	return fmt.Sprintf("%.0f puts/s meanwhile", rate)
+}
+
+func (t *trial) addLearner(newcomer *launcher.Member) (id uint64) {
+	insist(func(ctx context.Context) error {
+		added, err := t.client.MemberAddAsLearner(ctx, []string{newcomer.PeerURL})
+		if err == nil {
+			id = added.Member.ID
+		}
+		return err
+	})
+	return id
 }
 
 // reclaim deletes nine tenths of the keys, compacts, and writes nothing more. It waits until every member uses less disk
