@@ -787,6 +787,7 @@ export interface ArchiveStatus {
   readonly lostHistory?: string;
   readonly choice?: string;
   readonly reportedIndex?: number;
+  readonly gaps?: string;
 }
 
 export interface ForgetArchiveArgs {
@@ -808,6 +809,7 @@ export interface ReportArchivedArgs {
   readonly clusterId: string;
   readonly to?: number;
   readonly choice?: string;
+  readonly gaps?: string;
 }
 
 export interface Limit {

@@ -7,7 +7,7 @@ import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from ".
 import { clockWarnings } from "./health/clocks.ts";
 import { linkWarnings } from "./health/connections.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
-import { archivesOf, archiveWarnings } from "./health/archives.ts";
+import { archivesOf, archiveWarnings, gapNotes } from "./health/archives.ts";
 import { standbyNotes, standbyProblems } from "./health/standby.ts";
 import {
   absenceText,
@@ -208,7 +208,7 @@ function limitProblem(flags: CallFlags): Problem {
   return problem("limitRefuses", null, text);
 }
 
-/** Returns what explains slow or refused calls, but is no problem: a rate is set to delay calls, and may do so all day. */
+/** Returns what an operator should know, but need not act on. For example, a rate is set to delay calls, and may do so all day. */
 export function clusterNotes(
   members: readonly MemberStatus[],
   flags: CallFlags = NO_FLAGS,
@@ -219,7 +219,7 @@ export function clusterNotes(
   const incidents = members.flatMap(({ id, server }) =>
     server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.subject(id)} ${text}`),
   );
-  return [...standbyNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
+  return [...standbyNotes(members), ...gapNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
 }
 
 /** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */

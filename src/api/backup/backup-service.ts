@@ -134,6 +134,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
         fault: fault.slice(0, MAX_TEXT_LENGTH),
         lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
         ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_TEXT_LENGTH) }),
+        ...(args.gaps !== undefined && { gaps: args.gaps.slice(0, MAX_TEXT_LENGTH) }),
         archivedIndex: counter("archivedIndex", args.archivedIndex),
         neededIndex: counter("neededIndex", args.neededIndex),
       });

@@ -146,6 +146,11 @@ function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
       each((archive) => Number(archiveWarnings(archive).length === 0)),
     ),
     gauge(
+      "raftkv_backup_has_gap",
+      "1 if the archive cannot restore some states of its kept period.",
+      each(({ gaps }) => Number(gaps !== undefined)),
+    ),
+    gauge(
       "raftkv_backup_last_proof_timestamp_seconds",
       "When the archive was last restored and compared. 0: not known.",
       each(({ proofAgeMs }) =>

@@ -19,13 +19,14 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
 import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
-import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
+import { sizesSinceBase, type Gap, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, noteFormat, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
 import { FolderWatch, RIVAL } from "./folder-watch.ts";
+import { certainGaps, gapsText } from "./gaps.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover } from "./prover.ts";
@@ -74,6 +75,10 @@ export class ClusterBackup {
   /** A base at this entry or later connects to the queue. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
+  /** Of the last listing. */
+  #gaps: readonly Gap[] = [];
+  /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
+  #areGapsKnown = false;
   /** The folder is listed early when the queue has uploaded so much. */
   #listAtBytes = 0;
   /** When the last complete listing began. */
@@ -129,7 +134,7 @@ export class ClusterBackup {
     if (this.#watch.hasRival) return RIVAL;
     if (this.#base === null)
       return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
-    return this.#prover.fault;
+    return this.#prover.fault ?? (this.#areGapsKnown ? null : "is not checked for gaps yet");
   }
 
   /**
@@ -251,7 +256,10 @@ export class ClusterBackup {
         this.#listing.succeeded();
         this.#condition.changed();
         await this.#condition.until(
-          () => this.#queue.uploadedBytes >= this.#listAtBytes || startMs < this.#listFromMs,
+          () =>
+            this.#queue.uploadedBytes >= this.#listAtBytes ||
+            startMs < this.#listFromMs ||
+            (this.#base !== null && !this.#areGapsKnown),
           Math.min(listEveryMs, keepMs / 4),
         );
       } catch (error) {
@@ -318,6 +326,8 @@ export class ClusterBackup {
       return reader.part();
     }
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
+    this.#gaps = certainGaps(folder.gaps, neededIndex);
+    if (base !== null && base === this.#base) this.#areGapsKnown = true;
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
     void this.#quiet.afterListing(this.#history, folder);
@@ -401,6 +411,7 @@ export class ClusterBackup {
     await writeBase(store, name, baseChunks(source, clusterId, base, isWanted), base.totalBytes);
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
+    if (this.#base === null) this.#areGapsKnown = false;
     this.#base = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
     this.#owesHash = true;
@@ -461,8 +472,10 @@ export class ClusterBackup {
   }
 
   async #report(): Promise<void> {
-    const { agentId, name, intervalMs, clock } = this.#parts;
+    const { agentId, name, intervalMs, clock, wallMs, keepMs } = this.#parts;
     const { provenMs } = this.#prover;
+    // One clock that is ahead must not end the report of a gap.
+    const gaps = gapsText(this.#gaps, Math.min(wallMs(), this.#reader.caughtUpTimeOfDayMs), keepMs);
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
@@ -473,6 +486,7 @@ export class ClusterBackup {
       isUnsure: this.#isUnsure,
       fault: this.#fault ?? "",
       ...this.#watch.others,
+      ...(gaps !== null && { gaps }),
       ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
     };
     const { source, servedMs } = this.#reader;

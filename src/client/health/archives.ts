@@ -27,10 +27,10 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
   // Agents are upgraded after the members, and `check` must pass between two of those.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
-    const informed = preferring(
-      preferring(all, (each) => !isSilent(each)),
-      ({ mayLagMore }) => !mayLagMore,
-    );
+    const attended = preferring(all, (each) => !isSilent(each));
+    const informed = preferring(attended, ({ mayLagMore }) => !mayLagMore);
+    // Members of release 0.5 know of no gaps.
+    const gaps = attended.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
     // The proof must be from the member whose lag counts: another one may have a later report.
     const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
@@ -42,6 +42,7 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
       lagMs,
       mayLagMore,
       ...(proofAgeMs !== undefined && { proofAgeMs }),
+      ...(gaps !== undefined && { gaps }),
       ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }),
     };
   });
@@ -82,6 +83,20 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
   return warnings;
 }
 
+/**
+ * Returns the note about the gaps of an archive; null if it has none. A gap is no warning: it lasts for the kept period, and no command
+ * closes it, so it would fail `check` for days and hide new problems. While the latest state is affected, the agent reports a fault.
+ */
+export function gapNote(archive: ArchiveStatus): string | null {
+  if (archive.gaps === undefined) return null;
+  const latest = isRestorable(archive) ? "can be restored" : "is not known to be restorable";
+  return `The archive ${archive.name} ${archive.gaps}. Its latest state ${latest}.`;
+}
+
+export function gapNotes(members: readonly MemberStatus[]): readonly string[] {
+  return archivesOf(members).flatMap((archive) => gapNote(archive) ?? []);
+}
+
 /** Returns the state of an archive with its evidence, in one line. */
 export function archiveText(archive: ArchiveStatus): string {
   const { name, proofAgeMs } = archive;
@@ -90,11 +105,16 @@ export function archiveText(archive: ArchiveStatus): string {
 }
 
 function lagText(archive: ArchiveStatus): string {
-  const { lagMs, mayLagMore, fault } = archive;
-  if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind`;
-  return mayLagMore || fault !== "" || isSilent(archive)
-    ? "not known to be restorable"
-    : "the archive has every write";
+  const { lagMs, mayLagMore, gaps } = archive;
+  const andGap = gaps === undefined ? "" : ", and with a gap";
+  if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind${andGap}`;
+  if (!isRestorable(archive)) return `not known to be restorable${andGap}`;
+  return gaps === undefined ? "the archive has every write" : "up to date, but with a gap";
+}
+
+/** Returns whether the latest state is known to be restorable, except for the lag. */
+function isRestorable(archive: ArchiveStatus): boolean {
+  return !archive.mayLagMore && archive.fault === "" && !isSilent(archive);
 }
 
 /** Members of release 0.3 report only a lag. */

@@ -1,6 +1,6 @@
 /** Records the changes of a member's disk and clock, and of the continuous backups. */
 import { spanText } from "../../api/journal/event-texts.ts";
-import { archiveWarnings } from "../../client/health/archives.ts";
+import { archiveWarnings, gapNote } from "../../client/health/archives.ts";
 import type { RecordingParts } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
@@ -86,7 +86,9 @@ export class ConditionRecorder {
   #lookAtArchive(archive: ArchiveStatus): void {
     const { journal, clock } = this.#parts;
     const subject = `The archive ${archive.name}`.trim();
-    const [cause, text] = archiveWarnings(archive)[0] ?? ["", `${subject} is up to date.`];
+    const gap = gapNote(archive);
+    const [cause, text] =
+      archiveWarnings(archive)[0] ?? (gap === null ? ["", `${subject} is up to date.`] : ["backupGap", gap]);
     const seen = this.#archives.get(archive.name);
     if (seen?.cause !== cause)
       return void this.#archives.set(archive.name, { cause, sinceMs: clock.nowMs() });

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { archivesOf, archiveWarnings } from "../../../src/client/health/archives.ts";
+import { archivesOf, archiveText, archiveWarnings } from "../../../src/client/health/archives.ts";
+import { clusterNotes, clusterProblems } from "../../../src/client/problems.ts";
 import type { MemberStatus } from "../../../src/net/wire/wire.ts";
 import { members } from "./fake-members.ts";
 
@@ -31,4 +32,29 @@ test("K7: an accepted loss that a member of release 0.4 lists is no archive", ()
   const archive = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "" };
   const archives = [archive, { ...archive, name: "accepted-loss:c.1" }];
   expect(archivesOf(members({ archives: [archive] }, { archives }))).toEqual([archive]);
+});
+
+const HEALTHY = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 400, fault: "", reportAgeMs: 10 };
+const GAPPED = { ...HEALTHY, gaps: "has a gap: G", reportAgeMs: 200 };
+
+test.each([
+  [{}, "up to date, but with a gap", "can be restored", []],
+  [{ lagMs: 300 }, "0.3 s behind, and with a gap", "can be restored", []],
+  [
+    { fault: "F" },
+    "not known to be restorable, and with a gap",
+    "is not known to be restorable",
+    ["backupFailing"],
+  ],
+])("K2: a gap is a note, and only a present fault fails `check`: %j", (parts, text, latest, kinds) => {
+  const all = members({ archives: [{ ...GAPPED, ...parts }] });
+  expect(archivesOf(all).map(archiveText)).toEqual([`${text} (a, no proof is known)`]);
+  expect(clusterNotes(all)).toEqual([`The archive a has a gap: G. Its latest state ${latest}.`]);
+  expect(clusterProblems(all).map(({ kind }): string => kind)).toEqual(kinds);
+});
+
+test("K2: a member of release 0.5 hides no gap, and a member without recent reports prolongs none", () => {
+  const gapsWith = (other: typeof GAPPED) =>
+    archivesOf(members({ archives: [HEALTHY] }, { archives: [other] }))[0]?.gaps;
+  expect([gapsWith(GAPPED), gapsWith({ ...GAPPED, reportAgeMs: 9000 })]).toEqual([GAPPED.gaps, undefined]);
 });

@@ -10,7 +10,7 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
-import { archivesOf, archiveText } from "../../../client/health/archives.ts";
+import { archivesOf, archiveText, gapNotes } from "../../../client/health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbyNotes } from "../../../client/health/standby.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
@@ -54,6 +54,7 @@ export const statusCommand = clientCommand({
       renderTable(HEADINGS, rows),
       ...standbyNotes(members).map((note) => printable(note)),
       ...(backupLagMs === null ? [] : [backupLines(members)]),
+      ...gapNotes(members).map((note) => `note: ${printable(note)}`),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
     return done(parts.join("\n\n"), {

@@ -25,6 +25,7 @@ export interface ArchiveReport {
   readonly intervalMs?: number;
   readonly fault?: string;
   readonly choice?: string;
+  readonly gaps?: string;
   readonly proofAgeMs?: number;
   readonly isUnsure?: boolean;
   readonly lostHistory?: string;
@@ -39,6 +40,7 @@ export interface ArchiveStatus {
   readonly fault: string;
   readonly lostHistory?: string;
   readonly choice?: string;
+  readonly gaps?: string;
   readonly reportedIndex?: LogIndex;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
@@ -61,6 +63,8 @@ interface Archive {
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   periods: Period[];
   report?: TimedReport;
+  /** Of any agent: one of release 0.5 reports none. */
+  gaps?: string | undefined;
   provenMs?: number;
 }
 
@@ -94,13 +98,14 @@ export class ArchiveProgress {
 
   statuses(): readonly ArchiveStatus[] {
     const ageOf = (thenMs: number): number => Math.ceil(this.#clock.nowMs() - thenMs);
-    return Array.from(this.#archives, ([name, { periods, report, provenMs }]) => ({
+    return Array.from(this.#archives, ([name, { periods, report, gaps, provenMs }]) => ({
       name,
       lagMs: periods[0] === undefined ? 0 : Math.max(1, ageOf(periods[0].startMs)),
       mayLagMore: periods[0]?.mayBeOlder ?? false,
       intervalMs: report?.intervalMs ?? 0,
       fault: report?.fault ?? "",
       ...(report?.choice !== undefined && { choice: report.choice }),
+      ...(gaps !== undefined && { gaps }),
       ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
       ...(report !== undefined && report.archivedIndex > 0 && { reportedIndex: report.archivedIndex }),
       ...(report?.lostHistory &&
@@ -163,6 +168,7 @@ export class ArchiveProgress {
     if (proofAgeMs !== undefined)
       archive.provenMs = Math.max(archive.provenMs ?? -Infinity, atMs - proofAgeMs);
     if (sure.length === 0) return true;
+    archive.gaps = sure.find(({ gaps }) => gaps !== undefined)?.gaps;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
     // An agent that has just started may be behind another one, without any loss.
     const isConfirmed = sure.some(({ archivedIndex }) => archivedIndex >= archive.archivedIndex);
