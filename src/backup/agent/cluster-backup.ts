@@ -53,6 +53,8 @@ const LAST_HASH_MS = 1000;
 const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
+/** Another agent gets so long, beyond its interval, to upload the log between its first base and that of this agent. */
+const OTHER_AGENT_MS = 3000;
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
@@ -79,6 +81,8 @@ export class ClusterBackup {
   #gaps: readonly Gap[] = [];
   /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
   #areGapsKnown = false;
+  /** Where and when this agent has begun a new history. */
+  #beginning = { index: 0, atMs: -Infinity };
   /** The folder is listed early when the queue has uploaded so much. */
   #listAtBytes = 0;
   /** When the last complete listing began. */
@@ -311,6 +315,8 @@ export class ClusterBackup {
   async #list(): Promise<void> {
     const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
     const { neededIndex, uploadedBytes } = this.#queue;
+    const { clock, intervalMs } = this.#parts;
+    const isYoung = clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_MS;
     const folder = await this.#watch.list(this.#history, base, reader.lineage);
     if (this.#isOver()) return;
     if (folder === null) {
@@ -326,7 +332,7 @@ export class ClusterBackup {
       return reader.part();
     }
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
-    this.#gaps = certainGaps(folder.gaps, neededIndex);
+    this.#gaps = certainGaps(folder.gaps, neededIndex, isYoung ? this.#beginning.index : 0);
     if (base !== null && base === this.#base) this.#areGapsKnown = true;
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
@@ -392,6 +398,7 @@ export class ClusterBackup {
     const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
     this.#reader.follow({ appliedIndex: index, waypoints });
     const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
+    if (this.#runStart === 0) this.#beginning = { index, atMs: clock.nowMs() };
     if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
     // A base that the log has not reached would hide the entries in between from an agent that restarts.
     queue.flushThrough(index);

@@ -9,11 +9,18 @@ const NAMED_GAPS = 3;
 const MAX_TIME_MS = 8.64e15;
 
 /**
- * Returns the gaps that are not caused by uploads during the listing: it may have a base or a hash, and lack the log that was stored
- * just before. `neededIndex` is the first entry that was not uploaded when the listing began; 0: unknown.
+ * Returns the gaps that no outstanding upload explains. A listing may have a base or a hash, and lack the log that was stored just
+ * before. `neededIndex` is the first entry that was not uploaded when the listing began; 0: unknown. Another agent may still be
+ * uploading the entries up to `sharedIndex`.
  */
-export function certainGaps(gaps: readonly Gap[], neededIndex: LogIndex): readonly Gap[] {
-  return gaps.filter(({ missing }) => neededIndex === 0 || missing === null || missing[0] < neededIndex);
+export function certainGaps(
+  gaps: readonly Gap[],
+  neededIndex: LogIndex,
+  sharedIndex: LogIndex,
+): readonly Gap[] {
+  return gaps.filter(
+    ({ missing }) => missing === null || (sharedIndex < missing[0] && missing[0] < (neededIndex || Infinity)),
+  );
 }
 
 /**

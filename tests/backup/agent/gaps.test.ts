@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { pause } from "../../../src/engine/node/clock.ts";
 import { secondMs } from "../archive/sample-names.ts";
-import { runningBackup, type ScriptedBackup } from "./scripted-backup.ts";
+import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 
 const GAP =
   "has a gap: it cannot restore the states after 2026-03-01T14:00:05.000Z (revision 5) and before 2026-03-01T14:00:08.000Z (revision 8). ";
@@ -87,5 +87,21 @@ test("K2: a listing that misses the uploads beside it shows no gap", async () =>
     for (let writes = 0; writes < 10; writes++) await backup.write("v");
     agent.end();
   }
+  expect(member.reports.filter((report) => "gaps" in report)).toEqual([]);
+});
+
+test("K2: two agents that begin a history with different bases report no gap between those", async () => {
+  const backup = new ScriptedBackup();
+  const { store, member } = backup;
+  member.write("4");
+  member.baseIndex = 3;
+  store.before = (operation, name) =>
+    operation === "put" ? pause(backup.clock, name.includes("/log/") ? 1000 : 100) : undefined;
+  backup.start({ agentId: "first" });
+  await backup.pass(50);
+  member.baseIndex = 4;
+  backup.start({ agentId: "second" });
+  await backup.pass(4000);
+  expect(store.summary()).toContain("base 3, base 4");
   expect(member.reports.filter((report) => "gaps" in report)).toEqual([]);
 });
