@@ -2,6 +2,7 @@
 import { sharedIndex } from "../../backup/archive/ancestry.ts";
 import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
+import type { HistoryCatalogue } from "../../backup/archive/catalogue.ts";
 import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReading } from "../../backup/archive/replay.ts";
 import { hasJumps } from "../../backup/archive/times.ts";
@@ -180,6 +181,19 @@ export class Auditor {
       if (id === null) return false;
     }
     return false;
+  }
+
+  /** Resolves to the latest history of the running cluster that restores the present state; to null if there is none. */
+  async runningHistory(reading: ArchiveReading): Promise<HistoryCatalogue | null> {
+    const present = await this.read(this.#site.machines[0]);
+    if (present === null) return null;
+    const own = (await readCatalogue(reading.store)).filter(
+      (each) => each.clusterId === this.#site.clusterId,
+    );
+    for (const history of own.toSorted((a, b) => b.branch - a.branch))
+      if ((await this.#restore(reading, `${history.clusterId}.${history.branch}`, null)) === present)
+        return history;
+    return null;
   }
 
   /** Resolves to null if the restore refuses. */

@@ -13,6 +13,7 @@ import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { Auditor } from "./auditor.ts";
 import { acceptLosses, runCheck } from "./check-command.ts";
+import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** These keys are overwritten, so their names differ from those of Clients, whose values must stay. */
@@ -69,6 +70,7 @@ export class BackupRounds {
       for (const remedy of random.shuffle(remedies)) await remedy();
       if (random.chance(0.7)) await this.#write();
       await this.#requireGreen();
+      await checkGapReport(site, this.#auditor, this.#archives[0]);
       await this.#auditor.checkRestores(this.#archives[0]);
       faults.count("recovered");
     }
@@ -118,11 +120,15 @@ export class BackupRounds {
     Record<BackupFault, (archive: SimArchive) => Promise<Undo | void> | Undo | void>
   > = {
     objectDamaged: (archive) => this.#harm(archive, (name) => archive.store.damage(name)),
-    objectMissing: (archive) => this.#harm(archive, (name) => archive.store.objects.delete(name)),
+    objectMissing: (archive) => this.#harm(archive, (name) => archive.lose([name])),
     objectUnreadable: (archive) => this.#harm(archive, (name) => archive.unreadable.add(name)),
-    archiveEmptied: (archive) => this.#harm(archive, () => archive.store.objects.clear()),
+    archiveEmptied: (archive) => this.#harm(archive, () => archive.lose([...archive.store.objects.keys()])),
     deletesRefused: (archive) => changed(archive, "refusesDeletes", true),
-    archiveFull: ({ store }) => changed(store, "isFull", true),
+    archiveFull: (archive) => {
+      // An agent that has no room for a base skips entries.
+      archive.mayHaveGap = true;
+      return changed(archive.store, "isFull", true);
+    },
     archiveUnmounted: ({ store }) => changed(store, "isDown", true),
     archiveSwapped: async (archive) => {
       const other = this.#site.environment.random.pick([new Map(), archive.copyObjects()]);

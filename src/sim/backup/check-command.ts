@@ -10,6 +10,7 @@ import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./true-past.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
+import type { MemberStatus } from "../../net/wire/wire.ts";
 
 /** For the ways of reports and statuses. */
 const SLACK_MS = 500;
@@ -24,21 +25,7 @@ export async function runCheck(
 ): Promise<readonly string[]> {
   const served = await Promise.all(site.machines.map((machine) => auditor.read(machine)));
   const askedMs = site.clock.nowMs();
-  const members = await Promise.all(
-    site.machines.map(async (machine, at) => {
-      const server = await site.statusOf(machine);
-      return {
-        id: server?.id ?? 1000 + at,
-        address: machine.address,
-        server,
-        reachable: server !== null,
-        voter: true,
-        supervised: false,
-        name: "",
-        etcdId: "",
-      };
-    }),
-  );
+  const members = await memberStatuses(site);
   const readings = new Map(archives.map((archive) => [archive, archive.frozen()]));
   const problems = clusterProblems(
     members,
@@ -47,6 +34,12 @@ export async function runCheck(
     // The crashes that the run has injected are reported for an hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
+  for (const { name, gaps } of archivesOf(members))
+    check(
+      "Gaps are reported",
+      gaps === undefined || archives.find((each) => each.name === name)?.mayHaveGap !== false,
+      () => `nothing was lost, but check says that ${name} ${gaps}`,
+    );
   for (const [at, machine] of site.machines.entries()) {
     if (!problems.some(({ kind, serverId }) => kind === "restoreUndone" && serverId === members[at]?.id))
       continue;
@@ -102,6 +95,24 @@ export async function runCheck(
     }
   }
   return unproven;
+}
+
+export function memberStatuses(site: Site): Promise<readonly MemberStatus[]> {
+  return Promise.all(
+    site.machines.map(async (machine, at) => {
+      const server = await site.statusOf(machine);
+      return {
+        id: server?.id ?? 1000 + at,
+        address: machine.address,
+        server,
+        reachable: server !== null,
+        voter: true,
+        supervised: false,
+        name: "",
+        etcdId: "",
+      };
+    }),
+  );
 }
 
 /** Runs `raftkv backup forget` for each cluster that an empty one has replaced, as `check` advises. */

@@ -31,6 +31,10 @@ export class SimArchive {
   harmedMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
   unattendedMs = Infinity;
+  /** Whether objects were removed or exchanged, or an agent has had to skip entries. */
+  mayHaveGap = false;
+  /** The kept periods of the agents that run. */
+  readonly keptMs: number[] = [];
   readonly #agents = new Map<Agent, SimProcess>();
   readonly #site: Site;
   readonly #wallMs: () => number;
@@ -52,7 +56,12 @@ export class SimArchive {
     const clock = new SimProcess(timeline, 1, () => {});
     const dialer = new SimDialer(network, { host: "agent", clock }, null);
     const addresses = machines.map(({ address }) => address);
-    const log = (what: string, detail?: LogFields): void => record({ subject: this.name, what, detail });
+    const log = (what: string, detail?: LogFields): void => {
+      this.mayHaveGap ||= what.startsWith("the archive has a gap");
+      record({ subject: this.name, what, detail });
+    };
+    const agentId = String(random.int(0, 2 ** 30));
+    const keepMs = random.pick([20_000, 3_600_000, 3_600_000]);
     const store = this.#open(this.store, key, () => pause(clock, random.skewed(1, 20)));
     const agent = new Agent({
       store,
@@ -65,8 +74,8 @@ export class SimArchive {
       ),
       log: { debug: () => {}, info: log, warn: log, error: log },
       wallMs: this.#wallMs,
-      agentId: String(random.int(0, 2 ** 30)),
-      keepMs: random.pick([20_000, 3_600_000, 3_600_000]),
+      agentId,
+      keepMs,
       minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
       intervalMs: 400,
       listEveryMs: LIST_EVERY_MS,
@@ -75,6 +84,7 @@ export class SimArchive {
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
+    this.keptMs.push(keepMs);
     this.unattendedMs = Infinity;
     agent.run().catch(nullIfExpected).catch(fail);
   }
@@ -88,11 +98,17 @@ export class SimArchive {
       this.unattendedMs = clock.nowMs();
     }
     this.#agents.clear();
+    this.keptMs.length = 0;
     return isComplete;
   }
 
   noteHarm(unseenMs: number = 0): void {
     this.harmedMs = Math.max(this.harmedMs, this.#site.clock.nowMs() + unseenMs);
+  }
+
+  lose(names: readonly string[]): void {
+    for (const name of names) this.store.objects.delete(name);
+    this.mayHaveGap = true;
   }
 
   copyObjects(): Objects {
@@ -104,6 +120,7 @@ export class SimArchive {
     const former = this.store.objects;
     // A new map, because an agent also notices a volume that returns.
     this.store.objects = new Map(objects);
+    this.mayHaveGap = true;
     this.noteHarm();
     return former;
   }

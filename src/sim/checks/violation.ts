@@ -35,6 +35,7 @@ export type Property =
   | "Restores are true"
   | "Histories stay apart"
   | "Green means proven"
+  | "Gaps are reported"
   | "Check passes again"
   | "Standby is true"
   | "Standby is passive"

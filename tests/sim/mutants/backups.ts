@@ -26,6 +26,17 @@ export const backupMutants: readonly Mutant[] = [
     focus: among(3, "objectDamaged"),
   },
   {
+    name: "gaps-not-reported",
+    seed: 1,
+    rule: "K7",
+    violates: "Gaps are reported",
+    what: "An agent forgets a gap when it has stored a base after it.",
+    file: "src/backup/agent/cluster-backup.ts",
+    find: "certainGaps(folder.gaps,",
+    replace: "certainGaps(folder.gaps.filter((gap) => gap.before === null),",
+    focus: among(3, "objectMissing"),
+  },
+  {
     name: "restore-stops-early",
     seed: 1,
     rule: "K1",

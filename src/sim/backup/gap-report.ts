@@ -1,0 +1,46 @@
+/** Compares what `raftkv check` says about gaps with the objects of an archive (K7). */
+import type { Gap } from "../../backup/archive/catalogue.ts";
+import { markText } from "../../backup/archive/coverage-text.ts";
+import { archivesOf, archiveText } from "../../client/health/archives.ts";
+import { clusterNotes } from "../../client/problems.ts";
+import { check } from "../checks/violation.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { trueTimeMs } from "../world/rpc/system.ts";
+import type { Auditor } from "./auditor.ts";
+import { memberStatuses } from "./check-command.ts";
+import type { SimArchive } from "./sim-archive.ts";
+
+/** Four listings. It is less than the shortest kept period, so that a gap which is not reported cannot expire meanwhile. */
+const REPORTED_MS = 12_000;
+const PAUSE_MS = 1000;
+
+/** No fault may be active, and no write in flight. */
+export async function checkGapReport(site: Site, auditor: Auditor, archive: SimArchive): Promise<void> {
+  let mistake: string | null = null;
+  const isRight = await site.until(async () => {
+    mistake = await mistakeOf(site, auditor, archive);
+    if (mistake !== null) await site.sleep(PAUSE_MS);
+    return mistake === null;
+  }, REPORTED_MS);
+  check("Gaps are reported", isRight, () => mistake ?? "");
+}
+
+/** Resolves to null if the report is right, or the archive does not restore the present state yet. */
+async function mistakeOf(site: Site, auditor: Auditor, archive: SimArchive): Promise<string | null> {
+  const history = await auditor.runningHistory(archive.frozen());
+  if (history === null) return null;
+  const members = await memberStatuses(site);
+  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.keptMs);
+  const isKept = ({ after, before }: Gap): boolean =>
+    before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
+  const gap = history.gaps.findLast(isKept);
+  const note = clusterNotes(members).find((text) => text.startsWith(`The archive ${archive.name} `));
+  if (gap === undefined)
+    return note === undefined ? null : `the kept period has no gap, but check says: ${note}`;
+  const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : markText(mark)));
+  const lines = archivesOf(members)
+    .filter(({ name }) => name === archive.name)
+    .map(archiveText);
+  const isNamed = ends.every((end) => note?.includes(end)) && !lines.join().includes("every write");
+  return isNamed ? null : `there is a gap at ${ends.join(" to ")}, but check says: ${note} ${lines.join()}`;
+}
