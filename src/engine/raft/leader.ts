@@ -193,7 +193,7 @@ export function sendFetched(
   progress.fetch = null;
   if (progress.nextIndex !== fetch.from || !progress.canSend(Infinity)) return;
   if (fetched === null) {
-    progress.unreadableIndex = fetch.from;
+    progress.needsSnapshotAt = fetch.from;
     progress.paused = !needsSnapshot(state, progress);
     return;
   }
@@ -273,6 +273,10 @@ export function handleAppendEntriesReply(
   ) {
     // A late refusal is ignored if all entries of the request have arrived with another one since.
     progress.backOff(nextIndexAfterRefusal(state, request, reply));
+    // No heartbeat names a discarded entry, so none can confirm that the follower has lost it (R5).
+    const { matchIndex } = progress;
+    if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
+      progress.needsSnapshotAt = progress.nextIndex;
   }
 }
 

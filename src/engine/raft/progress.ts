@@ -32,8 +32,8 @@ export class Progress {
   #snapshot: InstallSnapshot | null = null;
   /** The outstanding fetch of its next entries, or null. */
   fetch: Fetch | null = null;
-  /** The entry whose fetch has failed since the last InstallSnapshot; 0: none. */
-  unreadableIndex: LogIndex = 0;
+  /** A nextIndex at which entries have failed to help since the last InstallSnapshot; 0: none. */
+  needsSnapshotAt: LogIndex = 0;
   /**
    * Send only heartbeats until the next one is due. So a follower that is down, or refuses everything, costs little.
    */
@@ -96,7 +96,7 @@ export class Progress {
   sentSnapshot(request: InstallSnapshot): void {
     this.#enter("snapshot");
     this.#snapshot = request;
-    this.unreadableIndex = 0;
+    this.needsSnapshotAt = 0;
   }
 
   /** Records that a snapshot was answered or lost. Returns false if it was no longer outstanding. */

@@ -38,8 +38,8 @@ export function compact(
 
 /** Returns whether the snapshot must take the place of the next entries. An empty follower gets it in any case, because the log has every write ever made. */
 export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
-  const { nextIndex, unreadableIndex } = progress;
-  if (nextIndex === unreadableIndex) return nextIndex <= snapshot.index;
+  const { nextIndex, needsSnapshotAt } = progress;
+  if (nextIndex === needsSnapshotAt) return nextIndex <= snapshot.index;
   return nextIndex <= log.base.index && (nextIndex === 1 || options.windowBytes === undefined);
 }
 

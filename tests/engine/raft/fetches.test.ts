@@ -126,6 +126,17 @@ test("P13: an unreadable entry costs a snapshot, as soon as one covers it, and n
   expect(snapshotsIn(leader)).toBe(1);
 });
 
+test("R5: a follower that has lost acknowledged entries gets the snapshot if the leader has discarded them", () => {
+  const leader = leaderWith(0);
+  returnWith(leader, 2);
+  answer(leader);
+  leader.acceptAll();
+  leader.compact(9);
+  answer(leader);
+  for (const request of appendsIn(leader.takeSent(), 2)) leader.receive(2, request, refused(2, [4, 0]));
+  expect(snapshotsIn(leader)).toBe(1);
+});
+
 test("an answer is dropped if the server no longer leads", () => {
   const leader = leaderWith(0);
   returnWith(leader, 2);
