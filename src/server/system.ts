@@ -18,7 +18,7 @@ import { systemClock } from "../net/system-clock.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineParts } from "./engine.ts";
-import { residentBytes } from "../base/observability/metrics.ts";
+import { anonymousBytes, residentBytes } from "../base/observability/metrics.ts";
 
 interface DiskSize {
   readonly totalBytes: number;
@@ -28,6 +28,8 @@ interface DiskSize {
 export interface System {
   /** Returns the memory of this process. */
   residentBytes(): number;
+  /** Returns the part of it that the kernel cannot drop, and that a memory limit must therefore allow. */
+  anonymousBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
   readonly clock: Clock;
@@ -66,6 +68,7 @@ let memoryLimit = { bytes: 0, untilMs: -Infinity };
 
 export const OS_SYSTEM: System = {
   residentBytes,
+  anonymousBytes,
   cpuUs() {
     const { user, system } = process.cpuUsage();
     return user + system;

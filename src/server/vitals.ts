@@ -19,7 +19,7 @@ export function vitalsOf(
   const { first } = certificates;
   const { count, max } = processConnectionLimit();
   return {
-    memoryBytes: system.residentBytes(),
+    memoryBytes: system.anonymousBytes(),
     memoryLimitBytes: resources.memoryBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,

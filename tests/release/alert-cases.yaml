@@ -74,7 +74,7 @@ tests:
         }
   - interval: 1m
     input_series:
-      - { series: 'process_resident_memory_bytes{instance="a"}', values: "89x20 91x30" }
+      - { series: 'raftkv_memory_bytes{instance="a"}', values: "89x20 91x30" }
       - { series: 'raftkv_memory_limit_bytes{instance="a"}', values: "100x50" }
     promql_expr_test:
       - {

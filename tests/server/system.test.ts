@@ -24,3 +24,7 @@ test("without a free file descriptor, a status and the metrics have the last mea
     gauge("process_resident_memory_bytes", "Memory of the process.", 4711),
   );
 });
+
+test("the memory that counts against a limit leaves out the mapped executable", () => {
+  expect(OS_SYSTEM.anonymousBytes()).toBeWithin(1, OS_SYSTEM.residentBytes() - 1_000_000);
+});

@@ -154,6 +154,19 @@ export function residentBytes(): number {
   return lastResidentBytes;
 }
 
+let lastAnonymousBytes: number | null = null;
+
+/** Returns the memory of the process without mapped files, such as its executable. Only Linux tells them apart. */
+export function anonymousBytes(): number {
+  try {
+    const kibibytes = /^RssAnon:\s*(\d+)/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];
+    if (kibibytes !== undefined) lastAnonymousBytes = 1024 * Number(kibibytes);
+  } catch {
+    // There is no such file, or no free file descriptor.
+  }
+  return lastAnonymousBytes ?? residentBytes();
+}
+
 /** Every process has these, whatever it does. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
@@ -161,6 +174,7 @@ export function processMetrics(): readonly Metric[] {
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
     gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),
+    gauge("raftkv_memory_bytes", "Memory of the process, without mapped files.", anonymousBytes()),
     gauge("process_start_time_seconds", "When the process started, since the epoch.", startSeconds),
     ...openFiles(),
   ];

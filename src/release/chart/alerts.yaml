@@ -49,7 +49,7 @@ groups:
         annotations:
           description: "{{ $labels.instance }} will soon refuse new keys. Delete keys and compact, or add memory."
       - alert: RaftKVMemoryAlmostFull
-        expr: process_resident_memory_bytes / raftkv_memory_limit_bytes >= 0.9
+        expr: raftkv_memory_bytes / raftkv_memory_limit_bytes >= 0.9
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -78,9 +78,13 @@ func smallMemory(program, directory string) []goal {
 	peakMB := stopWatching()
 	line := t.commandLine("check")
 	output, err := exec.Command(line[0], line[1:]...).CombinedOutput()
+	measured := fmt.Sprintf("at most %d MB of anonymous memory", peakMB)
+	if err != nil {
+		measured += "\n" + string(output)
+	}
 	return []goal{
 		{"a follower's catch-up after a minute", "no snapshot", catchUp, !strings.Contains(follower.Output(), "snapshotReceiving")},
-		{"members in cgroups of 64 MiB", "raftkv check passes", fmt.Sprintf("at most %d MB of anonymous memory; %s", peakMB, lastLine(output)), err == nil},
+		{"members in cgroups of 64 MiB", "raftkv check passes", measured, err == nil},
 	}
 }
 
@@ -110,9 +114,4 @@ func (t *trial) watchMemory() (stop func() int) {
 		cancel()
 		return <-peak
 	}
-}
-
-func lastLine(output []byte) string {
-	text := strings.TrimSpace(string(output))
-	return text[strings.LastIndex(text, "\n")+1:]
 }

@@ -83,6 +83,7 @@ function simulatedSystem(
     }),
     // Files of a few kB would never be worth giving up for a snapshot (server/lifecycle/steps/outgrown-disk.ts).
     residentBytes: () => 0,
+    anonymousBytes: () => 0,
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
     memoryLimitBytes: () => GIB,
