@@ -1,3 +1,7 @@
+import { crc32 } from "node:zlib";
+import { waypointAt } from "../../engine/kv/state/lineage.ts";
+import { checksumText } from "../../engine/storage/text-record.ts";
+import { traced, type BaseName, type HistoryName } from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
 import { downloadSnapshot } from "../snapshot-download.ts";
@@ -17,4 +21,18 @@ export function baseChunks(
     if (!isWanted()) throw new RaftKvError("unavailable", "the base was given up");
     return data;
   });
+}
+
+/** Returns a name that `unique` makes new. The same snapshot may be in the archive already, damaged or for another key, and no object is replaced. */
+export function baseNameOf(history: HistoryName, base: BaseReply, unique: string): Omit<BaseName, "kind"> {
+  const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
+  const checksum = base.checksum + checksumText(crc32(unique));
+  return {
+    ...history,
+    index,
+    revision,
+    timeMs,
+    checksum,
+    ...traced(keys, runningChecksum, waypointAt(waypoints, index)),
+  };
 }

@@ -12,21 +12,18 @@
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
  */
-import { crc32 } from "node:zlib";
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import { waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { checksumText } from "../../engine/storage/text-record.ts";
 import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
-import { sizesSinceBase, type Gap, type HistoryCatalogue } from "../archive/catalogue.ts";
+import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
-import { formatObjectName, historyFolder, noteFormat, traced, type HistoryName } from "../archive/layout.ts";
+import { formatObjectName, historyFolder, noteFormat, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
-import { baseChunks } from "./base-download.ts";
+import { baseChunks, baseNameOf } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
 import { FolderWatch, RIVAL } from "./folder-watch.ts";
-import { certainGaps, gapsText } from "./gaps.ts";
+import { certainGaps, GapWatch } from "./gaps.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover } from "./prover.ts";
@@ -53,8 +50,6 @@ const LAST_HASH_MS = 1000;
 const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
-/** Another agent gets so long, beyond its interval, to upload the log between its first base and that of this agent. */
-const OTHER_AGENT_MS = 3000;
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
@@ -65,6 +60,7 @@ export class ClusterBackup {
   readonly #prover: Prover;
   readonly #quiet: QuietNotes;
   readonly #watch: FolderWatch;
+  readonly #gaps: GapWatch;
   readonly #listing: FailureLog;
   readonly #tending: FailureLog;
   readonly #startMs: number;
@@ -77,12 +73,6 @@ export class ClusterBackup {
   /** A base at this entry or later connects to the queue. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
-  /** Of the last listing. */
-  #gaps: readonly Gap[] = [];
-  /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
-  #areGapsKnown = false;
-  /** Where and when this agent has begun a new history. */
-  #beginning = { index: 0, atMs: -Infinity };
   /** The folder is listed early when the queue has uploaded so much. */
   #listAtBytes = 0;
   /** When the last complete listing began. */
@@ -104,6 +94,7 @@ export class ClusterBackup {
     this.#queue = new LogQueue(this.#condition, parts.intervalMs);
     this.#prover = new Prover(parts, this.#condition);
     this.#watch = new FolderWatch(parts.store);
+    this.#gaps = new GapWatch(parts);
     this.#listing = this.#failureLog("list the archive");
     this.#tending = this.#failureLog("bring the archive up to date");
     this.#reader = new LogReader(
@@ -138,7 +129,7 @@ export class ClusterBackup {
     if (this.#watch.hasRival) return RIVAL;
     if (this.#base === null)
       return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
-    return this.#prover.fault ?? (this.#areGapsKnown ? null : "is not checked for gaps yet");
+    return this.#prover.fault ?? (this.#gaps.areKnown ? null : "is not checked for gaps yet");
   }
 
   /**
@@ -263,7 +254,7 @@ export class ClusterBackup {
           () =>
             this.#queue.uploadedBytes >= this.#listAtBytes ||
             startMs < this.#listFromMs ||
-            (this.#base !== null && !this.#areGapsKnown),
+            (this.#base !== null && !this.#gaps.areKnown),
           Math.min(listEveryMs, keepMs / 4),
         );
       } catch (error) {
@@ -315,8 +306,7 @@ export class ClusterBackup {
   async #list(): Promise<void> {
     const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
     const { neededIndex, uploadedBytes } = this.#queue;
-    const { clock, intervalMs } = this.#parts;
-    const isYoung = clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_MS;
+    const { sharedIndex: shared } = this.#gaps;
     const folder = await this.#watch.list(this.#history, base, reader.lineage);
     if (this.#isOver()) return;
     if (folder === null) {
@@ -332,8 +322,7 @@ export class ClusterBackup {
       return reader.part();
     }
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
-    this.#gaps = certainGaps(folder.gaps, neededIndex, isYoung ? this.#beginning.index : 0);
-    if (base !== null && base === this.#base) this.#areGapsKnown = true;
+    this.#gaps.listed(certainGaps(folder.gaps, neededIndex, shared), base !== null && base === this.#base);
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
     void this.#quiet.afterListing(this.#history, folder);
@@ -395,30 +384,21 @@ export class ClusterBackup {
     const [{ clusterId }, queue] = [this.#history, this.#queue];
     const source = await this.#source();
     const base = await source.call("TakeBase", { clusterId }, LONG_CALL_MS);
-    const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
+    const { index, revision, runningChecksum, waypoints } = base;
     this.#reader.follow({ appliedIndex: index, waypoints });
     const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
-    if (this.#runStart === 0) this.#beginning = { index, atMs: clock.nowMs() };
+    if (this.#runStart === 0) this.#gaps.beganHistory(index);
     if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
     // A base that the log has not reached would hide the entries in between from an agent that restarts.
     queue.flushThrough(index);
     await this.#condition.until(() => queue.neededIndex > index || !isWanted());
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    // The same snapshot may be there already, damaged or for another key, and no object is replaced.
-    const checksum = base.checksum + checksumText(crc32(`${agentId} ${clock.nowMs()}`));
-    const name = {
-      ...this.#history,
-      index,
-      revision,
-      timeMs,
-      checksum,
-      ...traced(keys, runningChecksum, waypointAt(waypoints, index)),
-    };
+    const name = baseNameOf(this.#history, base, `${agentId} ${clock.nowMs()}`);
     await writeBase(store, name, baseChunks(source, clusterId, base, isWanted), base.totalBytes);
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
-    if (this.#base === null) this.#areGapsKnown = false;
+    if (this.#base === null) this.#gaps.areKnown = false;
     this.#base = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
     this.#owesHash = true;
@@ -479,10 +459,8 @@ export class ClusterBackup {
   }
 
   async #report(): Promise<void> {
-    const { agentId, name, intervalMs, clock, wallMs, keepMs } = this.#parts;
+    const { agentId, name, intervalMs, clock } = this.#parts;
     const { provenMs } = this.#prover;
-    // One clock that is ahead must not end the report of a gap.
-    const gaps = gapsText(this.#gaps, Math.min(wallMs(), this.#reader.caughtUpTimeOfDayMs), keepMs);
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
@@ -493,7 +471,7 @@ export class ClusterBackup {
       isUnsure: this.#isUnsure,
       fault: this.#fault ?? "",
       ...this.#watch.others,
-      ...(gaps !== null && { gaps }),
+      ...this.#gaps.report(this.#reader.caughtUpTimeOfDayMs),
       ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
     };
     const { source, servedMs } = this.#reader;

@@ -1,12 +1,52 @@
 /** Decides which gaps of its history an agent reports, and describes them (K2). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
+import type { AgentParts } from "./agent-parts.ts";
 import { markText, timeText } from "../archive/coverage-text.ts";
 
 /** A report names so many gaps, and counts the earlier ones. */
 const NAMED_GAPS = 3;
 /** The latest time that a Date can have. */
 const MAX_TIME_MS = 8.64e15;
+
+/** Another agent gets so long, beyond its interval, to upload the log between its first base and that of this agent. */
+const OTHER_AGENT_MS = 3000;
+
+/** What the listings of one history have shown. */
+export class GapWatch {
+  /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
+  areKnown = false;
+  readonly #parts: AgentParts;
+  #gaps: readonly Gap[] = [];
+  /** Where and when this agent has begun a new history. */
+  #beginning = { index: 0, atMs: -Infinity };
+
+  constructor(parts: AgentParts) {
+    this.#parts = parts;
+  }
+
+  /** Another agent may still be uploading the entries up to this one. */
+  get sharedIndex(): LogIndex {
+    const { clock, intervalMs } = this.#parts;
+    return clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_MS ? this.#beginning.index : 0;
+  }
+
+  beganHistory(index: LogIndex): void {
+    this.#beginning = { index, atMs: this.#parts.clock.nowMs() };
+  }
+
+  listed(gaps: readonly Gap[], hasBase: boolean): void {
+    this.#gaps = gaps;
+    this.areKnown ||= hasBase;
+  }
+
+  /** Returns the field of the agent's report. It takes a member's clock too, so that one clock which is ahead does not end the report. */
+  report(memberTimeMs: number): { readonly gaps?: string } {
+    const { wallMs, keepMs } = this.#parts;
+    const gaps = gapsText(this.#gaps, Math.min(wallMs(), memberTimeMs), keepMs);
+    return gaps === null ? {} : { gaps };
+  }
+}
 
 /**
  * Returns the gaps that no outstanding upload explains. A listing may have a base or a hash, and lack the log that was stored just
