@@ -1,7 +1,7 @@
 /** Answers the core's fetches (raft/fetches.ts) from the log files. */
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { entriesByteLength } from "../raft/entry.ts";
-import type { Fetch, FetchedEntries } from "../raft/fetches.ts";
+import type { Fetch, FetchedEntries } from "../raft/batch.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
 import type { TransferRate } from "./snapshots/transfer-rate.ts";
@@ -21,8 +21,8 @@ export class EntryFetcher {
     this.#rate = rate;
   }
 
-  begin(fetch: Fetch): void {
-    const running: Promise<unknown> = this.#answer(fetch)
+  begin(wanted: Fetch): void {
+    const running: Promise<unknown> = this.#answer(wanted)
       .catch(this.#node.fail)
       .finally(() => this.#running.delete(running));
     this.#running.add(running);
@@ -34,31 +34,31 @@ export class EntryFetcher {
     await Promise.all(this.#running);
   }
 
-  async #answer(fetch: Fetch): Promise<void> {
+  async #answer(wanted: Fetch): Promise<void> {
     const { raft, requestTurn } = this.#node;
-    const isDiscarded = fetch.from < raft.status().firstLogIndex;
-    const fetched = isDiscarded ? await this.#readInPlaceOfSnapshot(fetch) : await this.#read(fetch);
+    const isDiscarded = wanted.from < raft.status().firstLogIndex;
+    const fetched = isDiscarded ? await this.#readInPlaceOfSnapshot(wanted) : await this.#read(wanted);
     if (this.#waits.isCancelled) return;
-    if (!raft.fetched(fetch, fetched))
+    if (!raft.fetched(wanted, fetched))
       throw new RaftKvError(
         "corruption",
-        `entry ${fetch.from} of the log can no longer be read, and is not applied yet`,
+        `entry ${wanted.from} of the log can no longer be read, and is not applied yet`,
       );
     requestTurn();
   }
 
   /** Resolves to null if the snapshot costs less. Otherwise the entries take their turn as its chunks would. */
-  async #readInPlaceOfSnapshot(fetch: Fetch): Promise<FetchedEntries | null> {
-    const bytes = this.#node.storage.replacedFiles?.logBytesFrom(fetch.from) ?? 0;
-    const fetched = bytes > maxCatchUpBytes(this.#node, fetch.from) ? null : await this.#read(fetch);
+  async #readInPlaceOfSnapshot(wanted: Fetch): Promise<FetchedEntries | null> {
+    const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
+    const fetched = bytes > maxCatchUpBytes(this.#node, wanted.from) ? null : await this.#read(wanted);
     if (fetched !== null) await this.#pause(this.#rate.reserve(entriesByteLength(fetched.entries)));
     return fetched;
   }
 
-  async #read(fetch: Fetch): Promise<FetchedEntries | null> {
+  async #read(wanted: Fetch): Promise<FetchedEntries | null> {
     while (!this.#waits.isCancelled) {
       try {
-        return await this.#node.storage.readLog(fetch.from, fetch);
+        return await this.#node.storage.readLog(wanted.from, wanted);
       } catch (error) {
         if (!isDiskFull(error)) throw error;
       }

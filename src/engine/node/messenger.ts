@@ -129,7 +129,7 @@ export class Messenger {
     // The way through a follower is longer than that to this server's own disk.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
     for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withReport(reply));
-    for (const fetch of fetches) this.#fetcher.begin(fetch);
+    for (const wanted of fetches) this.#fetcher.begin(wanted);
   }
 
   /** Resolves when this object no longer uses the storage. */

@@ -183,11 +183,6 @@ export class Node {
     return this.#raft.status();
   }
 
-  /** See `Raft.windowStart`. */
-  get windowStart(): LogIndex {
-    return this.#raft.windowStart;
-  }
-
   /** Returns an entry from windowStart to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#raft.entryAt(index);

@@ -10,7 +10,6 @@
  */
 import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { RaftEvent } from "./event.ts";
-import type { Fetch } from "./fetches.ts";
 import type { HardState } from "./hard-state.ts";
 import type { Reply, Request } from "./message.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
@@ -61,6 +60,26 @@ export interface ReadOutcome {
    * before that could be confirmed.
    */
   readonly readIndex: LogIndex | null;
+}
+
+export interface EntryLimits {
+  readonly through: LogIndex;
+  readonly maxEntries: number;
+  /** A larger entry is read alone. */
+  readonly maxBytes: number;
+}
+
+/** Asks for entries that are only on disk (fetches.ts). */
+export interface Fetch extends EntryLimits {
+  readonly from: LogIndex;
+  /** The follower that lacks the entries. null: this server applies them, after its start. */
+  readonly follower: MemberId | null;
+}
+
+export interface FetchedEntries {
+  readonly previous: SnapshotPosition;
+  /** At least one. */
+  readonly entries: readonly Entry[];
 }
 
 export interface Batch {

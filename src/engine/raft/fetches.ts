@@ -9,33 +9,14 @@
  *   3. If a fetch fails, the follower gets the snapshot. If the snapshot ends before the entry, the leader tries again with each
  *      heartbeat. Meanwhile the driver replaces the damaged file with a newer snapshot.
  */
+import type { Fetch } from "./batch.ts";
 import { leadingEntries, type Entry, type LogIndex, type MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { replicatedIndex } from "./reachability.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
 /** The share of `windowBytes` that stays although no follower is known to lack it. A new leader then reads no file for a follower that lags a little. */
 const TAIL_SHARE = 1 / 16;
-
-export interface EntryLimits {
-  readonly through: LogIndex;
-  readonly maxEntries: number;
-  /** A larger entry is read alone. */
-  readonly maxBytes: number;
-}
-
-export interface Fetch extends EntryLimits {
-  readonly from: LogIndex;
-  /** The follower that lacks the entries. null: this server applies them, after its start. */
-  readonly follower: MemberId | null;
-}
-
-export interface FetchedEntries {
-  readonly previous: SnapshotPosition;
-  /** At least one. */
-  readonly entries: readonly Entry[];
-}
 
 /** Drops the entries from memory that the disk has, and that nothing is about to need. Called once per turn. */
 export function shrinkWindow(state: RaftState): void {
@@ -51,27 +32,27 @@ export function shrinkWindow(state: RaftState): void {
 
 /** Asks for the next entries of a follower, one fetch at a time. A follower that is down costs no reads. */
 export function fetchFor(state: RaftState, follower: MemberId, progress: Progress, maxBytes: number): void {
-  if (progress.fetch !== null || progress.hasMissedRequest) return;
+  if (progress.pendingFetch !== null || progress.hasMissedRequest) return;
   const { log, options } = state;
   const through = log.windowStart - 1;
-  progress.fetch = {
+  progress.pendingFetch = {
     follower,
     from: progress.nextIndex,
     through,
     maxEntries: options.maxBatchEntries,
     maxBytes,
   };
-  state.fetches.push(progress.fetch);
+  state.fetches.push(progress.pendingFetch);
 }
 
 /** Fetches the committed entries that a start has left on the disk. It fetches a batch only when the last one is applied, which bounds the memory. */
 export class Replay {
-  #fetch: Fetch | null = null;
+  #pending: Fetch | null = null;
   #entries: readonly Entry[] = [];
 
   /** Returns whether `take` has something to do. */
   isDue({ appliedIndex }: RaftState, from: LogIndex): boolean {
-    return this.#fetch === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
+    return this.#pending === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
   }
 
   /** Returns the entries from `from` on if they have arrived. Otherwise it returns none, and may ask for them. */
@@ -79,15 +60,15 @@ export class Replay {
     const entries = this.#entries;
     if (entries.length === 0 && this.isDue(state, from)) {
       const { maxCommittedPerBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
-      this.#fetch = { follower: null, from, through: state.log.windowStart - 1, maxEntries, maxBytes };
-      state.fetches.push(this.#fetch);
+      this.#pending = { follower: null, from, through: state.log.windowStart - 1, maxEntries, maxBytes };
+      state.fetches.push(this.#pending);
     }
     this.#entries = [];
     return entries;
   }
 
   fetched({ maxEntries, maxBytes }: Fetch, entries: readonly Entry[]): void {
-    this.#fetch = null;
+    this.#pending = null;
     this.#entries = leadingEntries(entries, 0, maxEntries, maxBytes);
   }
 }

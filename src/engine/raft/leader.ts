@@ -3,8 +3,9 @@
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
 import { assert, defined } from "../../base/assert.ts";
+import type { Fetch, FetchedEntries } from "./batch.ts";
 import { leadingEntries, type LogIndex, type MemberId } from "./entry.ts";
-import { fetchFor, type Fetch, type FetchedEntries } from "./fetches.ts";
+import { fetchFor } from "./fetches.ts";
 import type { Links } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { WIDE_FACTOR } from "./options.ts";
@@ -183,17 +184,17 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
 export function sendFetched(
   state: RaftState,
   peer: MemberId,
-  fetch: Fetch,
+  wanted: Fetch,
   fetched: FetchedEntries | null,
 ): void {
   const { role } = state;
   if (role.kind !== "leader") return;
   const progress = role.progress.get(peer);
-  if (progress?.fetch !== fetch) return;
-  progress.fetch = null;
-  if (progress.nextIndex !== fetch.from || !progress.canSend(Infinity)) return;
+  if (progress?.pendingFetch !== wanted) return;
+  progress.pendingFetch = null;
+  if (progress.nextIndex !== wanted.from || !progress.canSend(Infinity)) return;
   if (fetched === null) {
-    progress.needsSnapshotAt = fetch.from;
+    progress.needsSnapshotAt = wanted.from;
     progress.paused = !needsSnapshot(state, progress);
     return;
   }
@@ -203,7 +204,7 @@ export function sendFetched(
     leaderId: state.id,
     prevLogIndex: fetched.previous.index,
     prevLogTerm: fetched.previous.term,
-    entries: leadingEntries(fetched.entries, 0, fetch.maxEntries, fetch.maxBytes),
+    entries: leadingEntries(fetched.entries, 0, wanted.maxEntries, wanted.maxBytes),
     leaderCommit: state.commitIndex,
     round: role.reads.latest,
   };

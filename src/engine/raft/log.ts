@@ -95,7 +95,7 @@ export class Log {
   truncate(from: LogIndex): void {
     assert(from > this.#releasedIndex, `cannot truncate ${from}, which is committed`);
     const kept = from - this.windowStart;
-    this.#terms.truncate(from);
+    this.#terms.removeFrom(from);
     this.#window.length = kept;
   }
 

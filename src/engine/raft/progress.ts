@@ -1,8 +1,8 @@
 import { assert } from "../../base/assert.ts";
 import { remove } from "../../base/remove.ts";
+import type { Fetch } from "./batch.ts";
 import { CatchUp } from "./catch-up.ts";
 import type { LogIndex } from "./entry.ts";
-import type { Fetch } from "./fetches.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "./message.ts";
 
 /**
@@ -31,7 +31,7 @@ export class Progress {
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #snapshot: InstallSnapshot | null = null;
   /** The outstanding fetch of its next entries, or null. */
-  fetch: Fetch | null = null;
+  pendingFetch: Fetch | null = null;
   /** A nextIndex at which entries have failed to help since the last InstallSnapshot; 0: none. */
   needsSnapshotAt: LogIndex = 0;
   /**

@@ -24,7 +24,7 @@
  * correctness rules in src/RULES.md.
  */
 import { assert, unreachable } from "../../base/assert.ts";
-import type { Batch, ReadId, RpcId } from "./batch.ts";
+import type { Batch, Fetch, FetchedEntries, ReadId, RpcId } from "./batch.ts";
 import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
   announceCandidacy,
@@ -36,7 +36,7 @@ import {
   tickElection,
 } from "./election.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
-import { Replay, shrinkWindow, type Fetch, type FetchedEntries } from "./fetches.ts";
+import { Replay, shrinkWindow } from "./fetches.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
@@ -94,6 +94,8 @@ export interface RaftStatus {
   readonly commitIndex: LogIndex;
   /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
   readonly firstLogIndex: LogIndex;
+  /** The first entry in memory. Except during the replay after a start, the entries before it are applied. */
+  readonly windowStart: LogIndex;
   readonly lastLogIndex: LogIndex;
   /** Up to here the log is durable on this server. */
   readonly durableIndex: LogIndex;
@@ -320,11 +322,11 @@ export class Raft {
    * Answers a fetch, which must be the same object that a batch contained. null: its first entry cannot be read. Returns false if
    * this server cannot go on without that entry.
    */
-  fetched(fetch: Fetch, fetched: FetchedEntries | null): boolean {
-    if (fetch.follower !== null) sendFetched(this.#state, fetch.follower, fetch, fetched);
-    else if (fetched !== null) this.#replay.fetched(fetch, fetched.entries);
+  fetched(wanted: Fetch, fetched: FetchedEntries | null): boolean {
+    if (wanted.follower !== null) sendFetched(this.#state, wanted.follower, wanted, fetched);
+    else if (fetched !== null) this.#replay.fetched(wanted, fetched.entries);
     // A leader's snapshot may have replaced the log meanwhile.
-    else return fetch.from <= this.#state.log.base.index;
+    else return wanted.from <= this.#state.log.base.index;
     return true;
   }
 
@@ -439,11 +441,6 @@ export class Raft {
     return this.#state.log.termAt(index);
   }
 
-  /** The first entry in memory. It is not after the entry that is applied next, except during the replay after a start. */
-  get windowStart(): LogIndex {
-    return this.#state.log.windowStart;
-  }
-
   /** Returns an entry from windowStart to lastLogIndex. */
   entryAt(index: LogIndex): Entry {
     return this.#state.log.entryAt(index);
@@ -472,6 +469,7 @@ export class Raft {
       leaderId,
       commitIndex,
       firstLogIndex: log.base.index + 1,
+      windowStart: log.windowStart,
       lastLogIndex: log.lastIndex,
       durableIndex: durability.durableIndex,
       noopIndex: role.kind === "leader" ? role.noopIndex : null,

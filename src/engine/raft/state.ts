@@ -1,11 +1,10 @@
 import { assert, unreachable } from "../../base/assert.ts";
-import type { OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch.ts";
+import type { Fetch, OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch.ts";
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
-import type { Fetch } from "./fetches.ts";
 import { Log } from "./log.ts";
 import type { Reply, Request } from "./message.ts";
 import type { RaftOptions } from "./options.ts";

@@ -71,7 +71,7 @@ export class TermRuns {
   }
 
   /** Removes the entry at `from` and all after it. */
-  truncate(from: LogIndex): void {
+  removeFrom(from: LogIndex): void {
     assert(
       from > this.#base.index && from <= this.#lastIndex,
       `cannot truncate ${from} of ${this.#lastIndex}`,

@@ -1,6 +1,6 @@
 import { assert, defined, unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { LogWrite, Persist } from "../raft/batch.ts";
+import type { EntryLimits, FetchedEntries, LogWrite, Persist } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
@@ -28,7 +28,6 @@ import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from 
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
-import type { EntryLimits, FetchedEntries } from "../raft/fetches.ts";
 import type { EndMark } from "./log/end-mark.ts";
 import type { SpareCopies } from "./rebuild/spare-copies.ts";
 import type { ValueName, Copy } from "../kv/damaged-values.ts";

@@ -210,7 +210,12 @@ export async function openServerStorage(
     };
     const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
-    await clearLeftOvers(fs, files, await replacedFiles.adopt(leftOvers, found.base));
+    const { names, replaced = [], collected = [] } = leftOvers;
+    const held = await replacedFiles.adopt(
+      replaced.filter((name) => !collected.includes(name)),
+      found.base,
+    );
+    await clearLeftOvers(fs, files, { ...leftOvers, names: names.filter((name) => !held.includes(name)) });
     await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.take(found.terms);

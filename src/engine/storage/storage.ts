@@ -1,9 +1,8 @@
 import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { Persist } from "../raft/batch.ts";
+import type { EntryLimits, FetchedEntries, Persist } from "../raft/batch.ts";
 import type { LogIndex } from "../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../raft/fetches.ts";
 import type { SavedLog } from "../raft/persistent-state.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";

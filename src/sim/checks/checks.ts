@@ -13,7 +13,6 @@ import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
-import type { Node } from "../../engine/node/node.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { AppliedOnce } from "./applied-once.ts";
 import { ClientAnswers } from "./client-answers.ts";
@@ -224,12 +223,12 @@ export class Checks {
   }
 
   /** Returns a view of the node's whole log. The entries that have left its memory are committed, and checked when they are read. */
-  wholeLogOf(node: ObservedNode & Pick<Node, "windowStart">): ObservedNode {
+  wholeLogOf(node: ObservedNode): ObservedNode {
     return {
       status: () => node.status(),
       termAt: (index) => node.termAt(index),
       entryAt: (index) => {
-        if (index >= node.windowStart) return node.entryAt(index);
+        if (index >= node.status().windowStart) return node.entryAt(index);
         const known = this.committed.entryAt(index);
         if (known?.term === node.termAt(index)) return known;
         throw new Violation(

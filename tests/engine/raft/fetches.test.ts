@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import type { Fetch } from "../../../src/engine/raft/fetches.ts";
+import type { Fetch } from "../../../src/engine/raft/batch.ts";
 import { termsOf } from "../../../src/engine/raft/persistent-state.ts";
 import { Raft } from "../../../src/engine/raft/raft.ts";
 import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
@@ -49,7 +49,8 @@ function answer(leader: TestServer, isReadable = true): void {
 }
 
 function windowStartOf(server: TestServer): number {
-  return server.turn((raft) => raft.windowStart);
+  server.turn(() => {});
+  return server.status.windowStart;
 }
 
 function snapshotsIn(leader: TestServer): number {

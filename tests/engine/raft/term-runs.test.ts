@@ -19,7 +19,7 @@ test("runs answer as a list of all terms does", () => {
           next.append(terms.length - 1, terms.at(-1) ?? 0);
           if (next !== runs) runs.extend(next);
         } else if (index < terms.length && kind === "truncate") {
-          runs.truncate(index);
+          runs.removeFrom(index);
           terms.length = index;
         } else if (index < terms.length) runs.compact((base = index));
         const known = [...terms, null].map((term, at) => (at < base ? null : term));

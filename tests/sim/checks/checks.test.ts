@@ -44,6 +44,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
     leaderId: id,
     commitIndex,
     firstLogIndex: 1,
+    windowStart: 1,
     lastLogIndex: entries.length,
     durableIndex: entries.length,
     noopIndex: entries.findIndex(({ term }) => term === currentTerm) + 1,

@@ -21,14 +21,20 @@ export class HistoryReader {
 
   read(): LogHistory {
     const { raft, machine } = this.#node;
-    const { currentTerm: term, commitIndex, firstLogIndex, lastLogIndex: lastIndex } = raft.status();
+    const {
+      currentTerm: term,
+      commitIndex,
+      firstLogIndex,
+      windowStart,
+      lastLogIndex: lastIndex,
+    } = raft.status();
     const tail = this.#tail;
     const isValid =
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
     // Only applying tells where the version rises. The window lacks the next entry during a replay, and in the turn before a snapshot is installed.
-    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= raft.windowStart)
+    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= windowStart)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#tail = { index, term: raft.termAt(index), recorder };
     const { waypoints, checksum } = recorder.present;

@@ -141,12 +141,12 @@ export class LogFeed {
     if (from > machine.appliedIndex) return { entries: [], mark: this.markAt(from - 1) };
     const mark = this.#markFrom(from);
     const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
-    const { windowStart } = raft;
+    const { windowStart, durableIndex } = raft.status();
     // The window moves on while the files are read, so its part is taken first.
     const recent = this.#fromWindow(Math.max(from, windowStart), mark.index, maxBytes);
     if (from >= windowStart) return batchOf(recent, mark);
     // After the durable entries, the files may have some that a leader has overruled.
-    const through = Math.min(mark.index, windowStart - 1, raft.status().durableIndex);
+    const through = Math.min(mark.index, windowStart - 1, durableIndex);
     if (from > through) return NOTHING;
     const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
     if (old === null) return null;

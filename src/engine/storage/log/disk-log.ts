@@ -18,7 +18,7 @@
 import { assert, defined } from "../../../base/assert.ts";
 import { firstWhere } from "../../../base/bisect.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
@@ -224,7 +224,7 @@ export class DiskLog {
     await cutFile(file, defined(last.offsets[kept], "the log file has the entry"), "uncommitted");
     await file.sync();
     last.offsets.length = kept;
-    last.terms.truncate(from);
+    last.terms.removeFrom(from);
     last.end = file.size;
     this.#paddingEnd = 0;
     this.#dirty = false;

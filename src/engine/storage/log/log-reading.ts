@@ -1,7 +1,7 @@
 /** Reads log files in slices, and checks each record. It serves followers, the backup agent, the scrubber and a start. */
 import { isDamage } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";

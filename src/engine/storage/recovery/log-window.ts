@@ -32,7 +32,7 @@ export async function loadWindow(
   if (start === base.index + 1) return { base, entries };
   const terms = new TermRuns(base);
   terms.extend(found.terms);
-  terms.truncate(start);
+  terms.removeFrom(start);
   return {
     base,
     older: { terms, configurations: found.entries.filter(({ index }) => index < start) },

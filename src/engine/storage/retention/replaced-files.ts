@@ -4,14 +4,13 @@
  */
 import { isDiskFull, nullIfExpected } from "../../../base/errors.ts";
 import type { LogIndex } from "../../raft/entry.ts";
-import type { EntryLimits, FetchedEntries } from "../../raft/fetches.ts";
+import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { LogFile, LogOwner } from "../log/log-file.ts";
 import { readEntries, scanIntactFile } from "../log/log-reading.ts";
 import { outcomeOf } from "../read-outcome.ts";
-import type { LeftOvers } from "../recovery/left-overs.ts";
 import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
 import { bytesOf, type ReplacedFile } from "./retention-rule.ts";
 
@@ -56,17 +55,15 @@ export class ReplacedFiles {
   }
 
   /**
-   * Takes over the old log files that a start has found, so that holds outlast a restart. Resolves to the other left-overs.
+   * Takes over the old log files that a start has found, so that holds outlast a restart. Resolves to their names.
    *
    * A crash while a leader's snapshot is installed leaves log files whose entries may never have been committed. So the files count only
    * if the last one has `base`, the entry before the log (Log Matching, Raft §5.3).
    */
-  async adopt(leftOvers: LeftOvers, base: SnapshotPosition): Promise<LeftOvers> {
-    const { replaced = [], collected = [] } = leftOvers;
-    const names = replaced.filter((name) => isLogFile(name) && !collected.includes(name));
+  async adopt(replaced: readonly string[], base: SnapshotPosition): Promise<readonly string[]> {
+    const names = replaced.filter(isLogFile);
     const newest = names.at(-1);
-    if (newest === undefined || (await this.#scan(newest))?.terms.termAt(base.index) !== base.term)
-      return leftOvers;
+    if (newest === undefined || (await this.#scan(newest))?.terms.termAt(base.index) !== base.term) return [];
     const files: OldLogFile[] = [];
     for (const [at, name] of names.entries()) {
       const next = names[at + 1];
@@ -75,7 +72,7 @@ export class ReplacedFiles {
       files.push(this.#oldLogFile(name, lastIndex, bytes, -Infinity));
     }
     this.#files = files;
-    return { ...leftOvers, names: leftOvers.names.filter((name) => !names.includes(name)) };
+    return names;
   }
 
   /** Takes over log files that have left the log. They can be read here from the moment of the call. Rejects as FileSystem. */

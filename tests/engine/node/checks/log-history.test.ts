@@ -29,8 +29,11 @@ class LoggedNode {
   };
   readonly raft = {
     currentTerm: 5,
-    windowStart: 1,
-    status: () => ({ ...this.status, lastLogIndex: this.log.split(" ").length }),
+    status: () => ({
+      ...this.status,
+      windowStart: this.status.firstLogIndex,
+      lastLogIndex: this.log.split(" ").length,
+    }),
     termAt: (index: number) => Number(this.log.split(" ")[index - 1]?.[0] ?? 0),
     entryAt: mock((index: number): Entry => {
       const [term, text = ""] = this.log.split(" ")[index - 1] ?? "";
@@ -77,7 +80,7 @@ test("D5: no entry is summed before version 4, or while a snapshot has replaced 
   node.machine.clusterInfo.version = 3;
   expect(new HistoryReader(node.context).read().coveredIndex).toBe(0);
   node.machine.clusterInfo.version = 4;
-  node.status.firstLogIndex = node.raft.windowStart = 3;
+  node.status.firstLogIndex = 3;
   expect(new HistoryReader(node.context).read()).toMatchObject({
     coveredIndex: 0,
     terms: [{ first: 2, last: 3 }],
@@ -213,8 +216,7 @@ function unapplied(value: string): LogHistory {
     payload: { kind: "command", command: encodeCommand(put("k", value)) },
   };
   const raft = {
-    status: () => ({ currentTerm: 1, commitIndex: 0, firstLogIndex: 1, lastLogIndex: 1 }),
-    windowStart: 1,
+    status: () => ({ currentTerm: 1, commitIndex: 0, firstLogIndex: 1, windowStart: 1, lastLogIndex: 1 }),
     termAt: () => entry.term,
     entryAt: () => entry,
   } as unknown as NodeContext["raft"];
