@@ -9,11 +9,8 @@ import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
 import type { HistorySource } from "./undo/history-source.ts";
 
-/** How many characters are yielded at a time. */
-const PART_LENGTH = 65_536;
-
 /**
- * Yields the keys and values of a snapshot as JSON lines, many at a time. A snapshot is not in the order of its keys, so it is
+ * Yields the keys and values of a snapshot as JSON lines. A snapshot is not in the order of its keys, so it is
  * first written to a temporary file in `directory`. Rejects as readBackupFile.
  */
 export async function* exportLines(
@@ -31,28 +28,23 @@ export async function* exportLines(
 }
 
 /** Yields the present keys and values as JSON lines. With `onDamaged`, a key whose value is damaged is left out. */
-export async function* storeLines(
+export function* storeLines(
   store: RevisionStore,
   onKey: () => void,
   onDamaged?: (key: ByteString) => void,
   range: KeyRange = ALL_KEYS,
-): AsyncGenerator<string> {
-  let lines = "";
+): Generator<string> {
   for (const version of store.versionsAt(range, store.revision)) {
     if (version === null) continue;
     const { key, lease } = version;
     try {
-      lines += formatLine({ key, value: version.value, ttl: store.leases.get(lease)?.ttlSeconds ?? null });
+      yield formatLine({ key, value: version.value, ttl: store.leases.get(lease)?.ttlSeconds ?? null });
       onKey();
     } catch (error) {
       if (onDamaged === undefined || !isDamage(error)) throw error;
       onDamaged(key);
     }
-    if (lines.length < PART_LENGTH) continue;
-    yield lines;
-    lines = "";
   }
-  if (lines !== "") yield lines;
 }
 
 /** The TTL of a key whose lease has ended since, so that its time is no longer known. An import must not make the key permanent. */
@@ -68,13 +60,11 @@ export async function* pastLines(
 ): AsyncGenerator<string> {
   for await (const page of past.keys({ range, revision })) {
     const ttls = new Map<bigint, number | null>([[NO_LEASE, null]]);
-    let lines = "";
     for (const { key, value, lease } of page) {
       if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
       if (!ttls.has(lease)) ttls.set(lease, (await past.leaseTtl(lease, revision)) ?? ENDED_LEASE_TTL);
-      lines += formatLine({ key, value, ttl: ttls.get(lease) ?? null });
+      yield formatLine({ key, value, ttl: ttls.get(lease) ?? null });
       onKey();
     }
-    yield lines;
   }
 }

@@ -4,6 +4,7 @@ import type { EtcdClient } from "../client/etcd-client.ts";
 import type { FrontendClient } from "../client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_ANSWER_BYTES } from "../engine/kv/log-rules.ts";
+import { countGarbage } from "./garbage.ts";
 import { LineError, type Line } from "./records.ts";
 
 interface Clients {
@@ -70,6 +71,7 @@ export async function importLines(
       errors.push(error);
     }
     inFlight.delete(batch);
+    countGarbage(batch.bytes);
   };
   const mustWait = ({ keys }: LineBatch): boolean =>
     inFlight.size === MAX_IN_FLIGHT || [...inFlight.keys()].some((other) => !other.keys.isDisjointFrom(keys));

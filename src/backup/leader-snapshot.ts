@@ -5,6 +5,7 @@ import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
+import { countGarbage } from "./garbage.ts";
 import { downloadSnapshot } from "./snapshot-download.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
@@ -90,7 +91,13 @@ export async function takeSnapshotOf(
     const chunks = (signal: AbortSignal): AsyncGenerator<Uint8Array> =>
       downloadSnapshot(address, info, async (offset) => {
         if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
-        return (await server.call("ReadSnapshot", { ...snapshotInfoToWire(info), offset }, timeoutMs)).data;
+        const { data } = await server.call(
+          "ReadSnapshot",
+          { ...snapshotInfoToWire(info), offset },
+          timeoutMs,
+        );
+        countGarbage(data.length);
+        return data;
       });
     return { serverId: id, isConfirmed: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
   } catch (error) {

@@ -82,8 +82,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     revision: asked,
     limit = Infinity,
     keysOnly,
+    onRevision,
   }: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
     const revision = asked ?? (await this.#newest());
+    if (asked === null) onRevision?.(revision);
     const replay = await this.#at(revision);
     await using _ = this.#hold(replay);
     let [page, bytes, left] = [[] as StoredKey[], 0, limit];

@@ -6,7 +6,7 @@ import type { HistoryCalls } from "../../client/history.ts";
 import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
-import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
+import { countGarbage } from "../garbage.ts";
 import {
   USE_ARCHIVE,
   type ChangeBatch,
@@ -15,8 +15,11 @@ import {
   type StoredKey,
 } from "./history-source.ts";
 
-/** For each page the server counts all keys that are left, so larger pages are faster. A message may have twice as much. */
-const PAGE_BYTES = MAX_MESSAGE_BYTES / 2;
+/**
+ * A page is in memory several times while it is decoded. Smaller pages cost the server more, because it counts the remaining keys for
+ * each. A request can only limit the number of keys, so the first page of larger values may have up to MAX_MESSAGE_BYTES.
+ */
+const PAGE_BYTES = 2 * 1024 * 1024;
 /** About what a key takes in memory beside its bytes and its value, which is more than it takes in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
@@ -72,15 +75,19 @@ export class ClusterHistorySource implements HistorySource {
         pageKeys = Math.ceil(pageKeys / GROWTH);
         continue;
       }
+      if (revision === 0) {
+        revision = Number(response.header.revision);
+        query.onRevision?.(revision);
+      }
       const keys = response.kvs.map(storedKeyOf);
       yield keys;
       const last = keys.at(-1);
       if (last === undefined || !response.more) return;
       start = `${last.key}\0`;
       left -= keys.length;
-      const bytes = keys.reduce((sum, { key, value }) => sum + key.length + value.length + OVERHEAD_BYTES, 0);
+      const bytes = keys.reduce((sum, key) => sum + bytesOf(key), 0);
       pageKeys = Math.min(Math.ceil((keys.length * PAGE_BYTES) / bytes), pageKeys * GROWTH);
-      revision ||= Number(response.header.revision);
+      countGarbage(bytes);
     }
   }
 
@@ -92,6 +99,9 @@ export class ClusterHistorySource implements HistorySource {
       });
       yield page;
       ({ cursor } = page);
+      countGarbage(
+        page.changes.reduce((sum, change) => sum + bytesOf(change) + (change.previous?.value.length ?? 0), 0),
+      );
     } while (cursor !== "");
   }
 
@@ -100,6 +110,10 @@ export class ClusterHistorySource implements HistorySource {
     const { TTL, grantedTTL } = await this.#etcd.call("Lease/LeaseTimeToLive", { ID: String(lease) });
     return Number(TTL) < 0 ? null : Number(grantedTTL);
   }
+}
+
+function bytesOf({ key, value }: Pick<StoredKey, "key" | "value">): number {
+  return key.length + value.length + OVERHEAD_BYTES;
 }
 
 export function keyBytes(key: ByteString): Buffer {

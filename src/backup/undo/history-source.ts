@@ -30,6 +30,8 @@ export interface KeysQuery {
   readonly keysOnly?: boolean;
   /** Any one member may answer, with what it has. */
   readonly serializable?: boolean;
+  /** Gets the revision that is read, if `revision` is null. */
+  readonly onRevision?: (revision: Revision) => void;
 }
 
 export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;

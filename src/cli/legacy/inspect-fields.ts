@@ -36,8 +36,6 @@ const TEMPORARY = /\.(tmp|part)$/;
 
 export async function oldInspectFields(json: DirectoryInspection | FileInspection): Promise<object> {
   const fs = new OsFileSystem();
-  // The entries of a log file, which release 0.0 did not print.
-  if ("entries" in json) return {};
   if (!("servers" in json)) return oldFile(fs, json, null);
   const { stateDir } = json;
   const servers: object[] = [];

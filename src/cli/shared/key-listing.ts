@@ -1,10 +1,11 @@
 import { keyBytes } from "../../backup/undo/cluster-history-source.ts";
 import type { KeysQuery, HistorySource, StoredKey } from "../../backup/undo/history-source.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
 import { keyToText, valueToText } from "./keys.ts";
-import { done, type CommandResult } from "./result.ts";
-import { renderTable } from "./table.ts";
-import { printData } from "./terminal.ts";
+import type { CommandResult } from "./result.ts";
+import { TableLayout } from "./table.ts";
+import { printAll, printData, printText } from "./terminal.ts";
 
 /**
  * Prints keys in their order, all from the same moment: a table, or a line of JSON for each. `fields` is added to each line of
@@ -16,19 +17,43 @@ export async function printKeys(
   json: boolean,
   fields: object,
 ): Promise<CommandResult> {
+  if (json) await printAll(jsonLines(past, query, fields), printData);
+  else await printAll(keyTable(past, query), printText);
+  return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
+}
+
+/** Yields the lines of the table. The values are aligned to the longest key, so the keys alone are read first. */
+export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGenerator<string> {
   const { keysOnly = false } = query;
-  const rows: (readonly string[])[] = [];
-  for await (const page of past.keys(query)) {
-    if (!json) for (const pair of page) rows.push(cellsOf(pair, keysOnly));
-    else if (!(await printData(page.map((pair) => jsonLine(pair, keysOnly, fields)).join("")))) break;
+  const layout = new TableLayout(keysOnly ? ["KEY"] : ["KEY", "VALUE"]);
+  let { revision } = query;
+  if (!keysOnly) {
+    const onRevision = (read: number): void => void (revision = read);
+    for await (const page of past.keys({ ...query, keysOnly: true, onRevision }))
+      for (const pair of page) layout.fit(cellsOf(pair, true));
   }
-  if (json) return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
-  return done(renderTable(keysOnly ? ["KEY"] : ["KEY", "VALUE"], rows), {});
+  // A listing that fails at once prints no headings.
+  let hasBegun = false;
+  try {
+    for await (const page of past.keys({ ...query, revision })) {
+      if (!hasBegun) yield `${layout.headingLine()}\n`;
+      hasBegun = true;
+      for (const pair of page) yield `${layout.line(cellsOf(pair, keysOnly))}\n`;
+    }
+  } catch (error) {
+    if (!hasBegun || !(error instanceof RaftKvError)) throw error;
+    throw new RaftKvError(error.code, `the listing is incomplete: ${error.message}`, { cause: error });
+  }
 }
 
 function cellsOf({ key, value }: StoredKey, keysOnly: boolean): readonly string[] {
   const name = keyToText(keyBytes(key));
   return keysOnly ? [name] : [name, valueToText(keyBytes(value))];
+}
+
+async function* jsonLines(past: HistorySource, query: KeysQuery, fields: object): AsyncGenerator<string> {
+  const { keysOnly = false } = query;
+  for await (const page of past.keys(query)) for (const pair of page) yield jsonLine(pair, keysOnly, fields);
 }
 
 function jsonLine({ key, value, modRevision }: StoredKey, keysOnly: boolean, fields: object): string {

@@ -44,5 +44,7 @@ const MAX_SHOWN = 60;
 /** Returns the beginning of a value, as keyToText. */
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
-  return line.length > MAX_SHOWN ? `${line.slice(0, MAX_SHOWN).toWellFormed()}…` : line;
+  if (line.length <= MAX_SHOWN) return line;
+  // A slice keeps the whole value in memory, and a copy does not. The copy also replaces a surrogate that was cut in half.
+  return Buffer.from(`${line.slice(0, MAX_SHOWN)}…`).toString();
 }

@@ -57,6 +57,11 @@ export class UsageError extends Error {
   override readonly name = "UsageError";
 }
 
+/** The reader of stdout, such as `head`, has closed it before a backup was complete. The process exits with 1, and prints nothing. */
+export class ClosedPipeError extends Error {
+  override readonly name = "ClosedPipeError";
+}
+
 /** Returns the result of a command that worked. */
 export function done(stdout: string | Uint8Array, json: object): Done {
   return { kind: "done", exitCode: 0, output: { stdout, stderr: null, json } };
@@ -67,6 +72,8 @@ export function done(stdout: string | Uint8Array, json: object): Done {
  * of the operating system, and the stack for a bug.
  */
 export function failed(error: unknown): Done {
+  if (error instanceof ClosedPipeError)
+    return { kind: "done", exitCode: 1, output: { stdout: null, stderr: null, json: null } };
   const message = describeError(error);
   const exit = (exitCode: 1 | 2, code: string, text = message): Done => {
     const output = { stdout: null, stderr: `raftkv: ${text}`, json: { error: { code, message } } };

@@ -10,17 +10,51 @@ const MAX_WIDTH = 200;
 
 /** Returns a table for stdout, coloured if that is a terminal. Each row is one line. */
 export function renderTable(headings: readonly string[], rows: readonly (readonly Cell[])[]): string {
-  const columns = headings.map((heading, at) => {
-    const cells = rows.map((row) => row[at] ?? null);
-    return {
-      width: cells
-        .map((cell) => plain(cell).length)
-        .reduce((width, length) => (length > MAX_WIDTH ? width : Math.max(width, length)), heading.length),
-      isNumeric: cells.some((cell) => typeof cell === "number"),
-    };
-  });
-  const line = (cells: readonly Cell[]) =>
-    columns
+  return Array.from(tableLines(headings, rows)).join("\n");
+}
+
+/** Yields the lines of renderTable, without newlines. */
+export function* tableLines(
+  headings: readonly string[],
+  rows: readonly (readonly Cell[])[],
+): Generator<string> {
+  const layout = new TableLayout(headings);
+  for (const row of rows) layout.fit(row);
+  yield layout.headingLine();
+  for (const row of rows) yield layout.line(row);
+}
+
+interface Column {
+  width: number;
+  isNumeric: boolean;
+}
+
+/** The widths and alignment of columns. It keeps no rows. */
+export class TableLayout {
+  readonly #headings: readonly string[];
+  readonly #columns: readonly Column[];
+
+  constructor(headings: readonly string[]) {
+    this.#headings = headings;
+    this.#columns = headings.map((heading) => ({ width: heading.length, isNumeric: false }));
+  }
+
+  /** Widens the columns for a row. */
+  fit(cells: readonly Cell[]): void {
+    for (const [at, column] of this.#columns.entries()) {
+      const cell = cells[at] ?? null;
+      const { length } = plain(cell);
+      if (length <= MAX_WIDTH) column.width = Math.max(column.width, length);
+      column.isNumeric ||= typeof cell === "number";
+    }
+  }
+
+  headingLine(): string {
+    return this.line(this.#headings);
+  }
+
+  line(cells: readonly Cell[]): string {
+    return this.#columns
       .map(({ width, isNumeric }, at) => {
         const cell = cells[at] ?? null;
         const text = isNumeric ? plain(cell).padStart(width) : plain(cell).padEnd(width);
@@ -28,7 +62,7 @@ export function renderTable(headings: readonly string[], rows: readonly (readonl
       })
       .join("  ")
       .trimEnd();
-  return [line(headings), ...rows.map(line)].join("\n");
+  }
 }
 
 function plain(cell: Cell): string {

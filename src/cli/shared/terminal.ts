@@ -1,5 +1,6 @@
 /** Prints for all commands. Names, keys and errors may contain escape codes, so all text is escaped here. */
 import type { styleText } from "node:util";
+import { inChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { printableLines } from "../../base/observability/printable.ts";
@@ -34,7 +35,7 @@ function escapedText(text: string): string {
 }
 
 /** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
-export function dataForStdout(data: string | Uint8Array): string | Uint8Array {
+function dataForStdout(data: string | Uint8Array): string | Uint8Array {
   return isTerminal("stdout") ? printableLines(Buffer.from(data).toString()) : data;
 }
 
@@ -57,6 +58,17 @@ export function printText(text: string): Promise<boolean> {
 /** Prints JSON or a value, which a program gets byte for byte. Resolves to false if nobody reads it any more. */
 export function printData(data: string | Uint8Array): Promise<boolean> {
   return write(Bun.stdout, dataForStdout(data));
+}
+
+/**
+ * Prints output that grows with the store, with printText or printData. It takes more parts only when the earlier ones are written,
+ * so a slow reader slows the command down, and it takes none after the reader has closed the pipe. Rejects as `parts`.
+ */
+export async function printAll(
+  parts: TextParts,
+  printChunk: (chunk: string) => Promise<boolean>,
+): Promise<void> {
+  for await (const chunk of inChunks(parts)) if (!(await printChunk(chunk))) return;
 }
 
 /** Prints a line for people on stderr, also with --json. It replaces a LiveLine. */

@@ -4,9 +4,9 @@ import { basename, dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { stateFileServer } from "../../../engine/storage/server-files.ts";
-import type { Output } from "../../shared/result.ts";
+import { ClosedPipeError, type Output } from "../../shared/result.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
-import { dataForStdout } from "../../shared/terminal.ts";
+import { printData } from "../../shared/terminal.ts";
 
 /** The files of a state directory and of etcd's data directory that a cluster needs. */
 const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
@@ -21,7 +21,7 @@ export function isStdout(file: string): boolean {
 /**
  * Writes the chunks to stdout or to a file, and resolves to warnings. A file that is more than twice as large as the new one is
  * kept as FILE.previous: it may be the only backup, and the command a slip for `import`, or the cluster a new, empty one. Rejects
- * with RaftKvError "failedPrecondition" if the file is one of a server, and as writeOutputFile.
+ * with RaftKvError "failedPrecondition" if the file is one of a server, with ClosedPipeError, and as writeOutputFile.
  */
 export async function writeBackup(
   fs: FileSystem,
@@ -29,8 +29,7 @@ export async function writeBackup(
   chunks: AsyncIterable<Uint8Array | string>,
 ): Promise<readonly string[]> {
   if (isStdout(file)) {
-    // Bun takes an empty chunk for an empty file, and truncates what stdout refers to.
-    for await (const chunk of chunks) if (chunk.length > 0) await Bun.write(Bun.stdout, dataForStdout(chunk));
+    for await (const chunk of chunks) if (!(await printData(chunk))) throw new ClosedPipeError();
     return [];
   }
   if (await belongsToServer(fs, file))

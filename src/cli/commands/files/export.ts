@@ -3,6 +3,7 @@ import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
 import { exportLines, pastLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
+import { inChunks } from "../../../backup/text-chunks.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -46,7 +47,7 @@ export const exportCommand = clientCommand({
       if (revision !== null) {
         let entries = 0;
         const lines = pastLines(past, range, revision, signal, () => (entries += 1));
-        const warnings = await writeBackup(new OsFileSystem(), file, lines);
+        const warnings = await writeBackup(new OsFileSystem(), file, inChunks(lines));
         const text = `exported the state at revision ${revision}${isStdout(file) ? "" : ` to ${file}`}`;
         const json = { ok: true, file, entries, ...fields };
         return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };
@@ -62,7 +63,7 @@ export const exportCommand = clientCommand({
         () => (entries += 1),
         range,
       );
-      const warnings = await writeBackup(new OsFileSystem(), file, lines);
+      const warnings = await writeBackup(new OsFileSystem(), file, inChunks(lines));
       const text = `exported the state at entry ${position.index}${isStdout(file) ? "" : ` to ${file}`}`;
       const json = { ok: true, file, index: position.index, entries, leaderId: snapshot.serverId };
       return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, json) };

@@ -11,6 +11,7 @@ import {
   inspectSegments,
   inspectSnapshot,
   type Checkpoint,
+  type LogInspection,
 } from "../../../backup/inspection.ts";
 import type { Fault, FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -25,7 +26,7 @@ import { inputFile } from "../../../backup/backup-input.ts";
 import { argument, command } from "../../shared/command.ts";
 import type { Done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { printData } from "../../shared/terminal.ts";
+import { printAll, printData } from "../../shared/terminal.ts";
 import { filePath } from "../../shared/values.ts";
 
 export const inspectCommand = command({
@@ -53,16 +54,8 @@ export const inspectCommand = command({
       const directory = await inspectStateDirectory(fs, path, new Set(running.map(({ id }) => id)));
       return verdict(directory.sound, describeDirectory(directory), directory);
     }
-    if (isLogFile(basename(path)) || isFormat1LogFile(basename(path))) {
-      const log = await inspectLog(fs, path);
-      const lines = log.entries.map((entry) => exactJson(entry)).join("\n");
-      const stderr = log.damage === null ? null : faultLine(log.damage);
-      return {
-        kind: "done",
-        exitCode: stderr === null ? 0 : 1,
-        output: { stdout: Buffer.from(lines), stderr, json: JSON.parse(exactJson(log)) },
-      };
-    }
+    if (isLogFile(basename(path)) || isFormat1LogFile(basename(path)))
+      return printLog(await inspectLog(fs, path), json);
     const records = fileRecords(fs, path);
     if (records !== null) return printRecords(records, json);
     const checkpoint = await checkpointBeside(fs, dirname(path));
@@ -93,26 +86,33 @@ async function refuseUnnamed(fs: FileSystem, path: string): Promise<void> {
   );
 }
 
-const PRINTED_LENGTH = 65_536;
+async function printLog(log: LogInspection, asJson: boolean): Promise<Done> {
+  await printAll(logParts(log, asJson), printData);
+  return damageResult(log.damage);
+}
+
+/** Yields an entry a line, or with --json one document. */
+function* logParts({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
+  const separator = asJson ? "," : "\n";
+  if (asJson) yield '{"entries":[';
+  for (const [at, entry] of entries.entries()) yield `${at === 0 ? "" : separator}${exactJson(entry)}`;
+  yield asJson ? `],"damage":${JSON.stringify(damage)}}\n` : "\n";
+}
 
 /** Prints a record a line while they are read. With --json, damage is a last line. */
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
-  let lines = "";
-  let damage: Fault | null = null;
-  try {
-    for await (const record of records) {
-      lines += `${exactJson(record)}\n`;
-      if (lines.length < PRINTED_LENGTH) continue;
-      if (!(await printData(lines))) break;
-      lines = "";
-    }
-  } catch (error) {
-    damage = faultOf(error);
-  }
-  if (asJson && damage !== null) lines += `${exactJson({ damage })}\n`;
-  await printData(lines);
+  const damage = await printAll(jsonLines(records), printData).then(() => null, faultOf);
+  if (asJson && damage !== null) await printData(`${exactJson({ damage })}\n`);
+  return damageResult(damage);
+}
+
+function damageResult(damage: Fault | null): Done {
   const stderr = damage === null ? null : faultLine(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
+}
+
+async function* jsonLines(records: AsyncIterable<object>): AsyncGenerator<string> {
+  for await (const record of records) yield `${exactJson(record)}\n`;
 }
 
 /** The lines of a checkpoint go to stdout, and the verdict on it and its segments to stderr. */

@@ -12,6 +12,7 @@ import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file
 import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 import { storeLines } from "../../../backup/export.ts";
+import { inChunks } from "../../../backup/text-chunks.ts";
 import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePath } from "../../shared/values.ts";
@@ -58,7 +59,7 @@ export const salvageCommand = command({
       () => (keys += 1),
       (key) => lost.push(bytesToJson(key)),
     );
-    const warnings = await writeBackup(fs, file, lines).finally(() => closeSegments(segments));
+    const warnings = await writeBackup(fs, file, inChunks(lines)).finally(() => closeSegments(segments));
     const index = machine.appliedIndex;
     const losses = [
       ...lost.map((key) => `lost: ${JSON.stringify(key)}`),

@@ -16,14 +16,14 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
-import { renderTable, type Cell } from "../../shared/table.ts";
-import { printRemark, printText, printData } from "../../shared/terminal.ts";
+import { tableLines, type Cell } from "../../shared/table.ts";
+import { printAll, printRemark, printText, printData } from "../../shared/terminal.ts";
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
-/** The beginning of a value may keep all of it in memory. */
+/** A table also ends after so many bytes of keys and values, because its rows have whole keys. */
 const TABLE_BYTES = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
@@ -53,25 +53,18 @@ export const historyCommand = clientCommand({
     const first = await firstRevisionOf(past, since, start, zone);
     const range = prefix ? keysWithPrefix(key) : singleKey(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
-    const headings = ["REVISION", "TIME", "AUTHOR", "CHANGE", ...(prefix ? ["KEY"] : []), "VALUE"];
-    const rows: (readonly Cell[])[] = [];
-    const printRows = (): Promise<boolean> => printText(`${renderTable(headings, rows.splice(0))}\n`);
-    let [count, bytes, isPartial] = [0, 0, false];
-    for await (const page of first === Infinity ? [] : past.changes(query)) {
-      const changes = page.changes.filter((change) => isSince(change, since, start));
-      count += changes.length;
-      isPartial ||= page.isPartial;
-      if (json) {
-        if (!(await printData(changes.map((change) => jsonLine(change, zone)).join("")))) break;
-        continue;
+    let count = 0;
+    let isPartial = false;
+    async function* pages(): AsyncGenerator<readonly Change[]> {
+      for await (const page of first === Infinity ? [] : past.changes(query)) {
+        const changes = page.changes.filter((change) => isSince(change, since, start));
+        count += changes.length;
+        isPartial ||= page.isPartial;
+        yield changes;
       }
-      for (const change of changes) rows.push(cellsOf(change, zone, prefix));
-      bytes += changes.reduce((sum, { key: name, value }) => sum + name.length + value.length, 0);
-      if (rows.length < TABLE_ROWS && bytes < TABLE_BYTES) continue;
-      bytes = 0;
-      if (!(await printRows())) break;
     }
-    if (rows.length > 0) await printRows();
+    if (json) await printAll(jsonLines(pages(), zone), printData);
+    else await printAll(tables(pages(), zone, prefix), printText);
     if (isPartial) await printRemark("keys that you may not read are left out");
     const hint = prefix ? "" : ". For the keys that begin with it, add --prefix";
     const stderr =
@@ -115,6 +108,26 @@ function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Mo
         (start.outcome !== "found" && stamp.timeMs >= since.timeMs);
 }
 
+/** Yields the lines of one table after another. */
+async function* tables(
+  pages: AsyncIterable<readonly Change[]>,
+  zone: string,
+  withKey: boolean,
+): AsyncGenerator<string> {
+  const headings = ["REVISION", "TIME", "AUTHOR", "CHANGE", ...(withKey ? ["KEY"] : []), "VALUE"];
+  const rows: (readonly Cell[])[] = [];
+  let bytes = 0;
+  const takeTable = (): Iterable<string> => tableLines(headings, rows.splice(0)).map((line) => `${line}\n`);
+  for await (const changes of pages) {
+    for (const change of changes) rows.push(cellsOf(change, zone, withKey));
+    bytes += changes.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+    if (rows.length < TABLE_ROWS && bytes < TABLE_BYTES) continue;
+    bytes = 0;
+    yield* takeTable();
+  }
+  if (rows.length > 0) yield* takeTable();
+}
+
 function cellsOf(
   { revision, stamp, isDeletion, key, value }: Change,
   zone: string,
@@ -134,6 +147,10 @@ function authorText({ user, address, lease, isExpiry }: Stamp): string {
   if (isExpiry) return `lease ${lease} expired`;
   const caller = [user, address].filter((part) => part !== "").join(" at ") || "unknown";
   return `${keyToText(encodeText(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
+}
+
+async function* jsonLines(pages: AsyncIterable<readonly Change[]>, zone: string): AsyncGenerator<string> {
+  for await (const changes of pages) for (const change of changes) yield jsonLine(change, zone);
 }
 
 function jsonLine({ revision, stamp, isDeletion, key, value, lease }: Change, zone: string): string {

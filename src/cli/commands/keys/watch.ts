@@ -1,3 +1,4 @@
+import { countGarbage } from "../../../backup/garbage.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
 import { FrontendConnection } from "../../../client/frontend-connection.ts";
@@ -55,8 +56,11 @@ export const watchCommand = clientCommand({
         };
         const options = { signal, startsLocally, onOutage, ...(from !== null && { fromRevision: from }) };
         try {
-          for await (const kv of new Watch(frontend.failover(login, !startsLocally), range, options))
-            if (!(await (json ? printData(jsonLine(kv)) : printText(textLine(kv))))) break;
+          for await (const kv of new Watch(frontend.failover(login, !startsLocally), range, options)) {
+            const line = json ? jsonLine(kv) : textLine(kv);
+            if (!(await (json ? printData(line) : printText(line)))) break;
+            countGarbage(line.length + kv.value.length);
+          }
         } catch (error) {
           if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated")) frontend.rethrow(error);
           throw new RaftKvError(

@@ -61,6 +61,10 @@ function start(args: readonly string[], rest: readonly string[] = [], stdin = ne
   };
 }
 
+async function stdoutOf(...args: readonly string[]): Promise<string> {
+  return (await start(args).end()).stdout.toString();
+}
+
 async function jsonLines(...args: readonly string[]): Promise<readonly object[]> {
   const { stdout } = await start([...args, "--json"]).end();
   return parseLines(stdout);
@@ -114,8 +118,8 @@ longTest("I1: keys and values that are not text are shown and accepted in base64
     found: true,
     value: { base64: "/w==" },
   });
-  expect((await run("list", "--prefix", "bin/")).output.stdout).toBe(
-    'KEY                    VALUE\n{"base64":"YmluL/8="}  {"base64":"/w=="}',
+  expect(await stdoutOf("list", "--prefix", "bin/")).toBe(
+    'KEY                    VALUE\n{"base64":"YmluL/8="}  {"base64":"/w=="}\n',
   );
   expect(await jsonLines("get", "bin/", "--prefix")).toEqual([
     { key, value: { base64: "/w==" }, revision: expect.any(Number) },
@@ -146,8 +150,8 @@ longTest("list shows keys in their order, also more than fit into one page", asy
   expect(all.length).toBe(2500);
   expect(all.at(-1)).toEqual({ key: "many/2499", revision: expect.any(Number) });
   await run("put", "many/0001", `two\nlines ${"x".repeat(100)}`);
-  expect((await run("list", "--prefix", "many/", "--limit", "2")).output.stdout).toBe(
-    `KEY        VALUE\nmany/0000  0\nmany/0001  two\\nlines ${"x".repeat(49)}…`,
+  expect(await stdoutOf("list", "--prefix", "many/", "--limit", "2")).toBe(
+    `KEY        VALUE\nmany/0000  0\nmany/0001  two\\nlines ${"x".repeat(49)}…\n`,
   );
 });
 
@@ -289,7 +293,7 @@ longTest("undo asks, leaves a key that was changed again alone, and can be undon
   expect(shown).toMatch(
     /put +undo\/a = old\n[^]*\[y\/N\][^]*1 key left alone \(changed again\):\n +undo\/b\n/,
   );
-  expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +new$/);
+  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a +old\nundo\/b +new\n$/);
   const [, own = ""] =
     /to take this back, with the same --address and login: raftkv undo (\d+)/.exec(shown) ?? [];
   expect((await run("undo", own, "--yes", "--json")).output.json).toMatchObject({
@@ -306,7 +310,7 @@ longTest("undo asks, leaves a key that was changed again alone, and can be undon
     "--json",
   );
   expect(back.output.json).toMatchObject({ ok: true, counts: { put: 2 } });
-  expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +old$/);
+  expect(await stdoutOf("list", "undo/")).toMatch(/undo\/a +old\nundo\/b +old\n$/);
 });
 
 longTest(
@@ -321,7 +325,7 @@ longTest(
       value: "v2",
       at: { revision: 3, zone: "UTC" },
     });
-    expect((await runCommand(["list", "k1", ...alone])).output.stdout).toMatch(/k1 +v1\nk10 +v10$/);
+    expect((await raftkv(["list", "k1", ...alone])).stdout).toMatch(/k1 +v1\nk10 +v10\n$/);
     expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
       "the newest that it has is revision 11",
     );
