@@ -43,7 +43,7 @@ export async function readBackupFile(
   if (await isFormat1Snapshot(fs, path)) {
     return { ...(await readFormat1Snapshot(fs, path)).content, [Symbol.asyncDispose]: async () => {} };
   }
-  const content = await loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
+  const content = await readBackupCheckpoint(fs, path);
   const whole = await openPart(fs, path, content.info.totalBytes);
   return orClose(whole.file, async () => {
     await loadSegmentsFrom(whole, content);
@@ -51,6 +51,11 @@ export async function readBackupFile(
     // The file was only read, so a failure to close it loses nothing.
     return { ...content, [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}) };
   });
+}
+
+/** Reads the beginning of a backup in the present format of RaftKV. The store lacks what is in the segments. */
+export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<SnapshotContent> {
+  return loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
 }
 
 /** Resolves to null if the file is something else, or missing. */

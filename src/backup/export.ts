@@ -3,10 +3,10 @@ import { isDamage, RaftKvError } from "../base/errors.ts";
 import type { KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
 import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
-import { readBackupFile } from "./backup-file.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
+import { openPresentKeys, type PresentKey } from "./present-keys.ts";
 import type { HistorySource } from "./undo/history-source.ts";
 
 /**
@@ -21,30 +21,37 @@ export async function* exportLines(
 ): AsyncGenerator<string> {
   const file = await spool(chunks, directory);
   // The file stays readable when it is removed.
-  await using backup = await readBackupFile(new OsFileSystem(), file.path).finally(() =>
+  await using keys = await openPresentKeys(new OsFileSystem(), file.path, directory).finally(() =>
     file[Symbol.asyncDispose](),
   );
-  yield* storeLines(backup.state.store, onKey, undefined, range);
+  for await (const page of keys.pages(range)) {
+    for (const key of page) {
+      yield lineOf(keys.content.state.store, key);
+      onKey();
+    }
+  }
 }
 
-/** Yields the present keys and values as JSON lines. With `onDamaged`, a key whose value is damaged is left out. */
+/** Yields the present keys and values as JSON lines. A key whose value is damaged is left out. */
 export function* storeLines(
   store: RevisionStore,
   onKey: () => void,
-  onDamaged?: (key: ByteString) => void,
-  range: KeyRange = ALL_KEYS,
+  onDamaged: (key: ByteString) => void,
 ): Generator<string> {
-  for (const version of store.versionsAt(range, store.revision)) {
+  for (const version of store.versionsAt(ALL_KEYS, store.revision)) {
     if (version === null) continue;
-    const { key, lease } = version;
     try {
-      yield formatLine({ key, value: version.value, ttl: store.leases.get(lease)?.ttlSeconds ?? null });
+      yield lineOf(store, version);
       onKey();
     } catch (error) {
-      if (onDamaged === undefined || !isDamage(error)) throw error;
-      onDamaged(key);
+      if (!isDamage(error)) throw error;
+      onDamaged(version.key);
     }
   }
+}
+
+function lineOf({ leases }: RevisionStore, { key, value, lease }: PresentKey): string {
+  return formatLine({ key, value, ttl: leases.get(lease)?.ttlSeconds ?? null });
 }
 
 /** The TTL of a key whose lease has ended since, so that its time is no longer known. An import must not make the key permanent. */

@@ -3,6 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import { firstHead, KeyCursor } from "../key-order.ts";
 import { USE_ARCHIVE, type HistorySource, type StoredKey } from "./history-source.ts";
 
 export interface UndoStep {
@@ -68,8 +69,7 @@ export async function* stepsBetween(
   for (;;) {
     if (present.needsPage) await present.load();
     if (wanted.needsPage) await wanted.load();
-    const [left, right] = [present.head?.key, wanted.head?.key];
-    const key = left === undefined || (right !== undefined && right < left) ? right : left;
+    const key = firstHead(present, wanted)?.key;
     if (key === undefined) break;
     const [now, then] = [present.take(key), wanted.take(key)];
     const step = {
@@ -88,44 +88,4 @@ export async function* stepsBetween(
     [steps, bytes, compared] = [[], 0, 0];
   }
   yield steps;
-}
-
-/** Walks through pages of keys without a promise for each key. */
-class KeyCursor implements AsyncDisposable {
-  readonly #pages: AsyncIterator<readonly StoredKey[]>;
-  #page: readonly StoredKey[] = [];
-  #at = 0;
-  #hasEnded = false;
-
-  constructor(pages: AsyncIterable<readonly StoredKey[]>) {
-    this.#pages = pages[Symbol.asyncIterator]();
-  }
-
-  get needsPage(): boolean {
-    return !this.#hasEnded && this.#at === this.#page.length;
-  }
-
-  get head(): StoredKey | undefined {
-    return this.#page[this.#at];
-  }
-
-  async load(): Promise<void> {
-    while (this.needsPage) {
-      const next = await this.#pages.next();
-      if (next.done === true) this.#hasEnded = true;
-      else [this.#page, this.#at] = [next.value, 0];
-    }
-  }
-
-  /** Returns the head and moves on, if the head has this key. */
-  take(key: ByteString): StoredKey | null {
-    const { head } = this;
-    if (head?.key !== key) return null;
-    this.#at += 1;
-    return head;
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#pages.return?.();
-  }
 }

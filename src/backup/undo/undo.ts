@@ -12,11 +12,11 @@ import { isNamed } from "../../calling/meaning.ts";
 import type { EtcdClient } from "../../client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
+import type { BatchFile } from "../batch-file.ts";
 import { mayBeTooLarge } from "./cluster-history-source.ts";
 import { halvesOf, judgePresent, transactionsOf, writeGuarded } from "./guarded-writes.ts";
 import { LaterDeletions } from "./later-deletions.ts";
 import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
-import type { PlanFile } from "./plan-file.ts";
 import { isDone, stepsAgainst, stepsBetween, type UndoStep } from "./undo-step.ts";
 import { UndoTally, type KeyFate } from "./undo-tally.ts";
 
@@ -32,7 +32,11 @@ export interface UndoContext {
   readonly cluster: HistorySource;
   /** Has the old values: the cluster, or its archive. */
   readonly source: HistorySource;
-  readonly file: PlanFile;
+  /**
+   * Gets the plan. So memory does not grow with it, the writes are exactly those that the user has agreed to, and a compaction cannot
+   * take the old values away in the middle of them.
+   */
+  readonly file: BatchFile<UndoStep>;
   readonly signal: AbortSignal;
   /** Resolves to whether a call that has failed `failures` times in a row is sent again, after a pause. */
   readonly mayRetry: (failures: number) => Promise<boolean>;

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import * as fc from "fast-check";
-import { PlanFile } from "../../../src/backup/undo/plan-file.ts";
+import { BatchFile } from "../../../src/backup/batch-file.ts";
+import type { UndoStep } from "../../../src/backup/undo/undo-step.ts";
 import { Undo, type UndoGoal } from "../../../src/backup/undo/undo.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
@@ -13,7 +14,7 @@ async function undone(
   goal: Omit<UndoGoal, "range">,
   meanwhile: (stop: AbortController) => void = () => {},
 ): Promise<Undo> {
-  await using file = await PlanFile.create(tmpdir());
+  await using file = await BatchFile.create<UndoStep>(tmpdir());
   const stop = new AbortController();
   const { etcd, past } = model;
   const context = { etcd, cluster: past, source: past, file, signal: stop.signal, onProgress() {} };

@@ -5,12 +5,8 @@ import { bytesToJson } from "../../../base/json-bytes.ts";
 import { parseStamp } from "../../../engine/kv/history/author.ts";
 import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
 import { isStampRecord } from "../../../engine/kv/store/stamps.ts";
-import {
-  readRecordHead,
-  RECORD_HEAD_BYTES,
-  type RecordHead,
-} from "../../../engine/kv/store/value-segment.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { isDeadRecord, keyRecords, type KeyRecord } from "../../../backup/key-records.ts";
 import { checkpointBeside } from "../../../backup/inspection.ts";
 import { corrupted } from "../../../engine/storage/refusal.ts";
 import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
@@ -32,10 +28,10 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
   let [record, offset] = [0, 0];
   let damagedAt: number | null = null;
   try {
-    for await (const [head, key] of heads(fs, keysPath)) {
+    for await (const { head, key } of eachRecord(fs, keysPath)) {
       const { modRevision, createRevision, version, lease, valueLength, valueChecksum } = head;
       const isCovered = info !== null && record < info.records;
-      const dead = isCovered ? ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0 : null;
+      const dead = isCovered ? isDeadRecord(info, record) : null;
       const hasStamps = key === "" && isStampRecord(head);
       const fields = hasStamps
         ? { record, stampsUpTo: modRevision, dead }
@@ -74,18 +70,6 @@ export function stampsIn(block: Buffer): readonly object[] {
     .map(([revision, stamp]) => Object.assign({ revision }, parseStamp(stamp)));
 }
 
-async function* heads(fs: FileSystem, path: string): AsyncGenerator<readonly [RecordHead, key: string]> {
-  let rest = Buffer.alloc(0);
-  for await (const chunk of chunksOf(fs, path)) {
-    rest = Buffer.concat([rest, chunk]);
-    while (rest.length >= RECORD_HEAD_BYTES) {
-      const head = readRecordHead(rest, 0);
-      if (Math.max(head.keyLength, head.valueLength) > MAX_FIELD_BYTES)
-        throw corrupted(path, null, "a record is damaged");
-      const end = RECORD_HEAD_BYTES + head.keyLength;
-      if (end > rest.length) break;
-      yield [head, rest.toString("latin1", RECORD_HEAD_BYTES, end)];
-      rest = rest.subarray(end);
-    }
-  }
+async function* eachRecord(fs: FileSystem, path: string): AsyncGenerator<KeyRecord> {
+  for await (const records of keyRecords(path, chunksOf(fs, path), MAX_FIELD_BYTES)) yield* records;
 }

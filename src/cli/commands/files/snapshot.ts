@@ -2,7 +2,7 @@
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { inputFile } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
-import { resolve } from "node:path";
+import { dirname, resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
 import { markText } from "../../../backup/archive/coverage-text.ts";
 import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
@@ -21,7 +21,7 @@ import { RESTORE_TO_OPTIONS, restoreTo } from "./restore-to.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { readBackupFile } from "../../../backup/backup-file.ts";
+import { countKeys, openPresentKeys } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -85,8 +85,9 @@ export const snapshotSaveCommand = clientCommand({
         showingBytes(snapshot.chunks(signal), totalBytes),
       );
       const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
-      // Counting the keys loads the whole file, so only --json does it.
-      await using saved = json && !isStdout(file) ? await readBackupFile(new OsFileSystem(), file) : null;
+      // Counting the keys sorts them, so only --json does it.
+      await using saved =
+        json && !isStdout(file) ? await openPresentKeys(new OsFileSystem(), file, dirname(file)) : null;
       const { serverId, isConfirmed } = snapshot;
       const warning = `the cluster has no leader, so the file has what server ${serverId} has applied. It may lack acknowledged writes. With --data-dir, it also gets the rest of a stopped server's log`;
       const fields = {
@@ -96,8 +97,8 @@ export const snapshotSaveCommand = clientCommand({
         bytes: totalBytes,
         checksum,
         ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId }),
-        clusterId: saved?.clusterId,
-        keys: saved?.state.store.size,
+        clusterId: saved?.content.clusterId,
+        keys: saved === null ? undefined : await countKeys(saved),
       };
       const warnings = [...(isConfirmed ? [] : [warning]), ...fileWarnings];
       return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };

@@ -3,7 +3,8 @@ import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { findPoint, type FoundPoint } from "../../../backup/undo/history-source.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
-import { PlanFile } from "../../../backup/undo/plan-file.ts";
+import { BatchFile } from "../../../backup/batch-file.ts";
+import type { UndoStep } from "../../../backup/undo/undo-step.ts";
 import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
@@ -87,7 +88,7 @@ export const undoCommand = clientCommand({
           ? findArchivedPoint(source, cluster, point)
           : findPoint(source, point));
         if (!values.json) await printRemark(pointToText(found));
-        const file = cleanup.use(await PlanFile.create(spoolDirectory()));
+        const file = cleanup.use(await BatchFile.create<UndoStep>(spoolDirectory()));
         const progress = cleanup.use(new Progress());
         const context = { etcd, cluster, source, file, signal, mayRetry, onProgress: progress.show };
         const undo = await Undo.plan(context, { kind, revision: found.revision, range });

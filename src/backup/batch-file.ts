@@ -1,0 +1,64 @@
+/**
+ * A temporary file for more items than a command should keep in memory.
+ *
+ *   file = (length of the batch: uint32, the items as v8.serialize writes them)*
+ */
+import { randomUUID } from "node:crypto";
+import { open, rm, type FileHandle } from "node:fs/promises";
+import { deserialize, serialize } from "node:v8";
+import { assert } from "../base/assert.ts";
+import { countGarbage } from "./garbage.ts";
+
+const LENGTH_BYTES = 4;
+
+export class BatchFile<Item> implements AsyncDisposable {
+  readonly #file: FileHandle;
+  #size = 0;
+
+  private constructor(file: FileHandle) {
+    this.#file = file;
+  }
+
+  /** The file has keys or values, so it loses its name at once: not even a killed command leaves it behind. */
+  static async create<Item>(directory: string): Promise<BatchFile<Item>> {
+    const path = `${directory}/raftkv-batches-${randomUUID().slice(0, 8)}.tmp`;
+    const file = await open(path, "ax+", 0o600);
+    await rm(path);
+    return new BatchFile(file);
+  }
+
+  /** The offset of the next batch. */
+  get size(): number {
+    return this.#size;
+  }
+
+  async append(items: readonly Item[]): Promise<void> {
+    if (items.length === 0) return;
+    const batch = serialize(items);
+    const bytes = Buffer.concat([Buffer.alloc(LENGTH_BYTES), batch]);
+    bytes.writeUInt32LE(batch.length);
+    await this.#file.appendFile(bytes);
+    this.#size += bytes.length;
+    countGarbage(bytes.length);
+  }
+
+  /** Yields the batches between two offsets, as they were appended. */
+  async *batches(start: number = 0, end: number = this.#size): AsyncGenerator<readonly Item[]> {
+    for (let at = start; at < end;) {
+      const length = (await this.#read(at, LENGTH_BYTES)).readUInt32LE();
+      yield deserialize(await this.#read(at + LENGTH_BYTES, length)) as readonly Item[];
+      countGarbage(length);
+      at += LENGTH_BYTES + length;
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#file.close();
+  }
+
+  async #read(position: number, length: number): Promise<Buffer> {
+    const { buffer, bytesRead } = await this.#file.read(Buffer.allocUnsafe(length), 0, length, position);
+    assert(bytesRead === length, "a temporary file is shorter than what was written");
+    return buffer;
+  }
+}

@@ -1,0 +1,135 @@
+/** Merges and sorts items by their keys, with only a part of them in memory. */
+import type { ByteString } from "../base/byte-string.ts";
+import type { BatchFile } from "./batch-file.ts";
+
+interface Keyed {
+  readonly key: ByteString;
+}
+
+type Pages<Item> = AsyncIterable<readonly Item[]>;
+
+/** How much is sorted in memory at a time. */
+const RUN_BYTES = 4 * 1024 * 1024;
+/** A merge holds about two pages for each run. */
+const PAGE_BYTES = 16 * 1024;
+/** About what an item takes in memory beside its key. */
+const ITEM_BYTES = 128;
+
+/** Yields the last item of each key, in the order of the keys. Sorted runs are written to `file`, and then merged. */
+export async function* lastOfEachKey<Item extends Keyed>(
+  pages: Pages<Item>,
+  file: BatchFile<Item>,
+  runBytes: number = RUN_BYTES,
+): AsyncGenerator<readonly Item[]> {
+  const runs: Pages<Item>[] = [];
+  const items = new Map<ByteString, Item>();
+  let bytes = 0;
+  const writeRun = async (): Promise<void> => {
+    const start = file.size;
+    const sorted = Array.from(items.values()).toSorted((a, b) => (a.key < b.key ? -1 : 1));
+    for (const page of inPages(sorted)) await file.append(page);
+    runs.push(file.batches(start, file.size));
+    items.clear();
+    bytes = 0;
+  };
+  for await (const page of pages) {
+    for (const item of page) {
+      items.set(item.key, item);
+      bytes += bytesOf(item);
+    }
+    if (bytes >= runBytes) await writeRun();
+  }
+  await writeRun();
+  yield* merged(runs);
+}
+
+function bytesOf({ key }: Keyed): number {
+  return key.length + ITEM_BYTES;
+}
+
+function* inPages<Item extends Keyed>(items: readonly Item[]): Generator<readonly Item[]> {
+  let page: Item[] = [];
+  let bytes = 0;
+  for (const item of items) {
+    page.push(item);
+    bytes += bytesOf(item);
+    if (bytes < PAGE_BYTES) continue;
+    yield page;
+    page = [];
+    bytes = 0;
+  }
+  yield page;
+}
+
+/** Merges the first half of the runs with the second. For a key that both have, the later run wins. */
+async function* merged<Item extends Keyed>(runs: readonly Pages<Item>[]): AsyncGenerator<readonly Item[]> {
+  if (runs.length <= 1) return yield* runs[0] ?? [];
+  const middle = runs.length >> 1;
+  await using earlier = new KeyCursor(merged(runs.slice(0, middle)));
+  await using later = new KeyCursor(merged(runs.slice(middle)));
+  let page: Item[] = [];
+  let bytes = 0;
+  for (;;) {
+    if (earlier.needsPage) await earlier.load();
+    if (later.needsPage) await later.load();
+    const next = firstHead(later, earlier);
+    if (next === undefined) break;
+    earlier.take(next.key);
+    later.take(next.key);
+    page.push(next);
+    bytes += bytesOf(next);
+    if (bytes < PAGE_BYTES) continue;
+    yield page;
+    page = [];
+    bytes = 0;
+  }
+  yield page;
+}
+
+/** Returns the head with the lower key, and that of `left` if the keys are equal; undefined if both cursors have ended. */
+export function firstHead<Item extends Keyed>(
+  { head: left }: KeyCursor<Item>,
+  { head: right }: KeyCursor<Item>,
+): Item | undefined {
+  return left === undefined || (right !== undefined && right.key < left.key) ? right : left;
+}
+
+/** Walks through pages of keys without a promise for each key. */
+export class KeyCursor<Item extends Keyed> implements AsyncDisposable {
+  readonly #pages: AsyncIterator<readonly Item[]>;
+  #page: readonly Item[] = [];
+  #at = 0;
+  #hasEnded = false;
+
+  constructor(pages: Pages<Item>) {
+    this.#pages = pages[Symbol.asyncIterator]();
+  }
+
+  get needsPage(): boolean {
+    return !this.#hasEnded && this.#at === this.#page.length;
+  }
+
+  get head(): Item | undefined {
+    return this.#page[this.#at];
+  }
+
+  async load(): Promise<void> {
+    while (this.needsPage) {
+      const next = await this.#pages.next();
+      if (next.done === true) this.#hasEnded = true;
+      else [this.#page, this.#at] = [next.value, 0];
+    }
+  }
+
+  /** Returns the head and moves on, if the head has this key. */
+  take(key: ByteString): Item | null {
+    const { head } = this;
+    if (head?.key !== key) return null;
+    this.#at += 1;
+    return head;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#pages.return?.();
+  }
+}

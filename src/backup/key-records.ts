@@ -1,0 +1,45 @@
+/** Reads the keys file of a segment (engine/kv/store/value-segment.ts) without building an index. */
+import type { ByteString } from "../base/byte-string.ts";
+import {
+  readRecordHead,
+  RECORD_HEAD_BYTES,
+  type RecordHead,
+  type SegmentInfo,
+} from "../engine/kv/store/value-segment.ts";
+import { corrupted } from "../engine/storage/refusal.ts";
+
+export interface KeyRecord {
+  readonly head: RecordHead;
+  readonly key: ByteString;
+}
+
+/** Yields the records that end in each chunk. Throws RaftKvError "corruption" for a key or value above `maxFieldBytes`, after all records before it. */
+export async function* keyRecords(
+  path: string,
+  chunks: AsyncIterable<Uint8Array>,
+  maxFieldBytes: number = Infinity,
+): AsyncGenerator<readonly KeyRecord[]> {
+  let rest = Buffer.alloc(0);
+  for await (const chunk of chunks) {
+    const bytes = Buffer.concat([rest, chunk]);
+    const records: KeyRecord[] = [];
+    let at = 0;
+    while (at + RECORD_HEAD_BYTES <= bytes.length) {
+      const head = readRecordHead(bytes, at);
+      if (Math.max(head.keyLength, head.valueLength) > maxFieldBytes) {
+        yield records;
+        throw corrupted(path, null, "a record is damaged");
+      }
+      const end = at + RECORD_HEAD_BYTES + head.keyLength;
+      if (end > bytes.length) break;
+      records.push({ head, key: bytes.toString("latin1", at + RECORD_HEAD_BYTES, end) });
+      at = end;
+    }
+    yield records;
+    rest = bytes.subarray(at);
+  }
+}
+
+export function isDeadRecord({ dead }: SegmentInfo, record: number): boolean {
+  return ((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+}

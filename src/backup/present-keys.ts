@@ -1,0 +1,132 @@
+/**
+ * Reads the present keys of a snapshot that a member has sent, in their order. Unlike readBackupFile it builds no index, which would
+ * take as much memory as the member's: the records of the segments are sorted in a temporary file.
+ */
+import { crc32 } from "node:zlib";
+import type { ByteString } from "../base/byte-string.ts";
+import { isInRange, type KeyRange } from "../engine/kv/key-range.ts";
+import type { LeaseId } from "../engine/kv/key-version.ts";
+import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
+import type { SegmentInfo } from "../engine/kv/store/value-segment.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { isFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
+import type { SnapshotContent } from "../engine/storage/storage.ts";
+import {
+  checkedPieces,
+  openPart,
+  spoolFileOf,
+  type FilePart,
+} from "../engine/storage/values/segment-reading.ts";
+import { readBackupCheckpoint, readBackupFile } from "./backup-file.ts";
+import { BatchFile } from "./batch-file.ts";
+import { countGarbage } from "./garbage.ts";
+import { lastOfEachKey } from "./key-order.ts";
+import { isDeadRecord, keyRecords } from "./key-records.ts";
+
+export interface PresentKey {
+  readonly key: ByteString;
+  readonly lease: LeaseId;
+  /** Is read when it is used. Throws RaftKvError "corruption" or "io". */
+  readonly value: ByteString;
+}
+
+export interface PresentKeys extends AsyncDisposable {
+  /** Its store has the leases, but may lack the keys. */
+  readonly content: SnapshotContent;
+  /** Rejects with RaftKvError. */
+  pages(range: KeyRange): AsyncIterable<Iterable<PresentKey>> | Iterable<Iterable<PresentKey>>;
+}
+
+/** Where the value of a version is in the snapshot. */
+interface Location {
+  readonly key: ByteString;
+  readonly lease: LeaseId;
+  /** null: the version is a deletion. */
+  readonly offset: number | null;
+  readonly length: number;
+  readonly checksum: number;
+}
+
+const KEYS_BYTES = 64 * 1024;
+
+/** Opens a snapshot. `directory` gets the temporary file. Rejects as readBackupFile. */
+export async function openPresentKeys(fs: FileSystem, path: string, directory: string): Promise<PresentKeys> {
+  const content = (await isFormat1Snapshot(fs, path)) ? null : await readBackupCheckpoint(fs, path);
+  if (content === null || content.segmentList === null) return openUnsegmented(fs, path);
+  const { segments } = content.segmentList;
+  const whole = await openPart(fs, path, content.info.totalBytes);
+  return {
+    content,
+    async *pages(range) {
+      await using file = await BatchFile.create<Location>(directory);
+      const all = locationsIn({ ...whole, start: content.file.size }, segments, range);
+      for await (const page of lastOfEachKey(all, file)) yield presentKeysOf(whole, page);
+    },
+    // The file was only read, so a failure to close it loses nothing.
+    [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}),
+  };
+}
+
+/** Reads no values. Rejects with RaftKvError. */
+export async function countKeys(keys: PresentKeys): Promise<number> {
+  let count = 0;
+  for await (const page of keys.pages(ALL_KEYS)) for (const _ of page) count += 1;
+  return count;
+}
+
+/** Snapshots of the first releases have no segments, and can only be loaded whole. */
+async function openUnsegmented(fs: FileSystem, path: string): Promise<PresentKeys> {
+  const backup = await readBackupFile(fs, path);
+  const { store } = backup.state;
+  return {
+    content: backup,
+    pages: (range) => [store.versionsAt(range, store.revision).filter((version) => version !== null)],
+    [Symbol.asyncDispose]: () => backup[Symbol.asyncDispose](),
+  };
+}
+
+/** Yields the versions of the range. Those of one key come in the order of their revisions (value-segment.ts). */
+async function* locationsIn(
+  first: FilePart,
+  segments: readonly SegmentInfo[],
+  range: KeyRange,
+): AsyncGenerator<readonly Location[]> {
+  // Each segment is its keys file, followed by its values file.
+  let { start } = first;
+  for (const info of segments) {
+    const pieces = checkedPieces({ ...first, start }, info.keys, KEYS_BYTES);
+    let offset = start + info.keys.size;
+    let record = 0;
+    for await (const records of keyRecords(first.path, pieces)) {
+      const page: Location[] = [];
+      for (const { head, key } of records) {
+        const { lease, version, valueLength: length, valueChecksum: checksum } = head;
+        // Stamps and staged parts have no key.
+        if (key !== "" && !isDeadRecord(info, record) && isInRange(key, range))
+          page.push({ key, lease, offset: version === 0 ? null : offset, length, checksum });
+        record += 1;
+        offset += length;
+      }
+      yield page;
+      countGarbage(KEYS_BYTES);
+    }
+    start += info.keys.size + info.values.size;
+  }
+}
+
+function* presentKeysOf(whole: FilePart, locations: readonly Location[]): Generator<PresentKey> {
+  const file = spoolFileOf(whole);
+  for (const { key, lease, offset, length, checksum } of locations) {
+    if (offset === null) continue;
+    yield {
+      key,
+      lease,
+      get value(): ByteString {
+        const bytes = Buffer.allocUnsafe(length);
+        if (length > 0) file.readInto(bytes, 0, length, offset);
+        if (crc32(bytes) !== checksum) file.damaged(offset);
+        return bytes.toString("latin1");
+      },
+    };
+  }
+}

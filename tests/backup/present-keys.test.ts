@@ -1,0 +1,42 @@
+import { expect, test } from "bun:test";
+import { tmpdir } from "node:os";
+import { readBackupFile } from "../../src/backup/backup-file.ts";
+import {
+  countKeys,
+  openPresentKeys,
+  type PresentKey,
+  type PresentKeys,
+} from "../../src/backup/present-keys.ts";
+import { defined } from "../../src/base/assert.ts";
+import { ALL_KEYS } from "../../src/engine/kv/store/revision-store.ts";
+import { recordedDisk } from "../engine/storage/releases/recorded.ts";
+
+function contentOf({ key, value, lease }: PresentKey): PresentKey {
+  return { key, value, lease };
+}
+
+async function readAll(keys: PresentKeys): Promise<readonly PresentKey[]> {
+  const pages = await Array.fromAsync(keys.pages(ALL_KEYS));
+  return pages.flatMap((page) => Array.from(page, contentOf));
+}
+
+test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"])(
+  "O1: a snapshot of %s has the same keys with and without an index",
+  async (commit) => {
+    const fs = (await recordedDisk(commit)).mount();
+    await using backup = await readBackupFile(fs, "/backup");
+    await using keys = await openPresentKeys(fs, "/backup", tmpdir());
+    const { store } = backup.state;
+    const versions = Array.from(store.versionsAt(ALL_KEYS, store.revision));
+    expect(await readAll(keys)).toEqual(versions.filter((version) => version !== null).map(contentOf));
+    expect(await countKeys(keys)).toBe(store.size);
+  },
+);
+
+test("S5: a damaged value is not read", async () => {
+  const fs = (await recordedDisk("95f98a20")).mount();
+  const text = Buffer.from(defined(await fs.readFile("/backup"), "there is a backup")).toString("latin1");
+  await fs.writeFile("/damaged", Buffer.from(text.replaceAll("yes", "yez"), "latin1"));
+  await using keys = await openPresentKeys(fs, "/damaged", tmpdir());
+  await expect(readAll(keys)).rejects.toThrow("a value is damaged");
+});
