@@ -57,8 +57,13 @@ export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
 
   /** The parameters are those of FrontendConnection. */
-  constructor(addresses: string | readonly string[], timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
-    this.#connection = new FrontendConnection(addresses, timeoutMs, dialer);
+  constructor(
+    addresses: string | readonly string[],
+    timeoutMs: number,
+    dialer: Dialer = PLAIN_DIALER,
+    maxResponseBytes?: number,
+  ) {
+    this.#connection = new FrontendConnection(addresses, timeoutMs, dialer, maxResponseBytes);
   }
 
   /** Rejects with RaftKvError. */

@@ -5,6 +5,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
 import { STATUS } from "../net/grpc/status.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { codeOfStatus } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
@@ -42,6 +43,7 @@ export class FrontendConnection implements Disposable {
   readonly #addresses: readonly string[];
   readonly #dialer: Dialer;
   readonly #timeoutMs: number;
+  readonly #maxResponseBytes: number;
   /** The one that was dialed last. */
   #address = "";
   #channel: Channel | null = null;
@@ -50,8 +52,17 @@ export class FrontendConnection implements Disposable {
   #connecting: Promise<Endpoint> | null = null;
   #failover: Connection | null = null;
 
-  /** Addresses are "host:port", and are tried in their order. `timeoutMs` limits each call, unless the call has its own limit. */
-  constructor(addresses: string | readonly string[], timeoutMs: number, dialer: Dialer) {
+  /**
+   * Addresses are "host:port", and are tried in their order. `timeoutMs` limits each call, unless the call has its own limit. A response
+   * above `maxResponseBytes` is refused before it is in memory.
+   */
+  constructor(
+    addresses: string | readonly string[],
+    timeoutMs: number,
+    dialer: Dialer,
+    maxResponseBytes: number = MAX_MESSAGE_BYTES,
+  ) {
+    this.#maxResponseBytes = maxResponseBytes;
     this.#dialer = dialer;
     this.#addresses = [addresses].flat();
     this.#timeoutMs = timeoutMs;
@@ -167,7 +178,7 @@ export class FrontendConnection implements Disposable {
       grpc: grpcJs(),
       dial: (address, round) => {
         this.#address = address;
-        this.#channel = openChannel(address, tls, round);
+        this.#channel = openChannel(address, tls, round, this.#maxResponseBytes);
         return this.#channel;
       },
       headersOf: (address) => ({

@@ -25,13 +25,18 @@ export function protoLoader(): typeof ProtoLoader {
 }
 
 /** Returns a channel to "host:port". `tls` null: without TLS. */
-export function openChannel(address: string, tls: ClientTls | null, round: number = 0): Channel {
+export function openChannel(
+  address: string,
+  tls: ClientTls | null,
+  round: number = 0,
+  maxResponseBytes: number = MAX_MESSAGE_BYTES,
+): Channel {
   return new SocketChannel(grpcJs(), pinnedAddress(address), {
     lookUp,
     round,
     secure: tls === null ? null : (plain) => secured(plain, hostOf(address), tls),
     options: {
-      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
+      "grpc.max_receive_message_length": maxResponseBytes,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
     },
   });

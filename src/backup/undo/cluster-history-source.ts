@@ -15,11 +15,10 @@ import {
   type StoredKey,
 } from "./history-source.ts";
 
-/**
- * A page is in memory several times while it is decoded. Smaller pages cost the server more, because it counts the remaining keys for
- * each. A request can only limit the number of keys, so the first page of larger values may have up to MAX_MESSAGE_BYTES.
- */
+/** A page is in memory several times while it is decoded. Smaller pages cost the server more, because it counts the remaining keys for each. */
 const PAGE_BYTES = 2 * 1024 * 1024;
+/** A request can only limit the number of keys. If values become larger, a page above this size is refused, and asked for with fewer keys. */
+export const MAX_PAGE_BYTES: number = 2 * PAGE_BYTES;
 /** About what a key takes in memory beside its bytes and its value, which is more than it takes in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
@@ -30,8 +29,11 @@ export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
   readonly #history: HistoryCalls;
+  readonly #pager: Pick<EtcdClient, "call">;
 
-  constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls) {
+  /** `pager` reads the pages of more than one key, and refuses those above MAX_PAGE_BYTES. */
+  constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
+    this.#pager = pager;
     this.#etcd = etcd;
     this.#history = history;
   }
@@ -69,10 +71,10 @@ export class ClusterHistorySource implements HistorySource {
       };
       let response;
       try {
-        response = await this.#etcd.call("KV/Range", page);
+        response = await (limit === 1 ? this.#etcd : this.#pager).call("KV/Range", page);
       } catch (error) {
-        if (!mayBeTooLarge(error) || pageKeys === 1) throw withCompactionAdvice(error);
-        pageKeys = Math.ceil(pageKeys / GROWTH);
+        if (!mayBeTooLarge(error) || limit === 1) throw withCompactionAdvice(error);
+        pageKeys = Math.ceil(limit / GROWTH);
         continue;
       }
       if (revision === 0) {
@@ -86,7 +88,8 @@ export class ClusterHistorySource implements HistorySource {
       start = `${last.key}\0`;
       left -= keys.length;
       const bytes = keys.reduce((sum, key) => sum + bytesOf(key), 0);
-      pageKeys = Math.min(Math.ceil((keys.length * PAGE_BYTES) / bytes), pageKeys * GROWTH);
+      const fitting = Math.floor((keys.length * PAGE_BYTES) / bytes);
+      pageKeys = Math.max(1, Math.min(fitting, pageKeys * GROWTH));
       countGarbage(bytes);
     }
   }

@@ -3,7 +3,7 @@ import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster } from "../../../backup/archive/choice.ts";
 import { ArchiveHistorySource } from "../../../backup/archive/archive-history-source.ts";
-import { ClusterHistorySource } from "../../../backup/undo/cluster-history-source.ts";
+import { ClusterHistorySource, MAX_PAGE_BYTES } from "../../../backup/undo/cluster-history-source.ts";
 import {
   findPoint,
   newestRevision,
@@ -54,10 +54,9 @@ export function openCluster(
   cleanup: AsyncDisposableStack,
 ): { readonly etcd: EtcdClient; readonly cluster: HistorySource } {
   const etcd = cleanup.use(new EtcdClient(addresses, timeout, dialer));
-  return {
-    etcd,
-    cluster: new ClusterHistorySource(etcd, cleanup.use(new HistoryClient(addresses, timeout, dialer))),
-  };
+  const pager = cleanup.use(new EtcdClient(addresses, timeout, dialer, MAX_PAGE_BYTES));
+  const history = cleanup.use(new HistoryClient(addresses, timeout, dialer));
+  return { etcd, cluster: new ClusterHistorySource(etcd, history, pager) };
 }
 
 /** Resolves to the archive of --from; to null without it. `choose` picks one of its clusters. */
