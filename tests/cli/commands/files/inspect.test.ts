@@ -158,17 +158,20 @@ test("of a log file, the entries before any damage are printed as lines of JSON"
   await using directory = await temporaryDirectory();
   await writeCluster(directory.path);
   const log = join(directory.path, "server_0", logFileName(6));
-  const { exitCode, output } = await runCommand(["inspect", log]);
-  const lines = String(output.stdout).split("\n");
-  expect([exitCode, output.stderr]).toEqual([0, null]);
+  const { exitCode, stdout, stderr } = await raftkv(["inspect", log]);
+  const lines = stdout.trimEnd().split("\n");
+  expect([exitCode, stderr]).toEqual([0, ""]);
   expect(lines[1]).toBe(
     `{"index":7,"term":3,"command":{"kind":"put","key":"k7","value":"3vvvvvvv","request":null,"routed":null}}`,
   );
   const { size } = await stat(log);
   await flipBit(log, size - 5);
-  const damaged = await runCommand(["inspect", log]);
-  expect([damaged.exitCode, damaged.output.stderr]).toEqual([1, expect.stringContaining(`${log}: byte `)]);
-  expect(String(damaged.output.stdout)).toBe(lines.slice(0, -1).join("\n"));
+  const damaged = await raftkv(["inspect", log]);
+  expect([damaged.exitCode, damaged.stderr]).toEqual([1, expect.stringContaining(`${log}: byte `)]);
+  expect(damaged.stdout).toBe(`${lines.slice(0, -1).join("\n")}\n`);
+  const entries: unknown = JSON.parse(`[${lines.slice(0, -1).join()}]`);
+  const damage = damaged.stderr.replace("damaged: ", "").trimEnd();
+  expect((await raftkv(["inspect", log, "--json"])).stdout).toBe(`${JSON.stringify({ entries, damage })}\n`);
 });
 
 test("P10: a missing path and a directory without a cluster are refused in one line", async () => {
