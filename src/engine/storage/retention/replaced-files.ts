@@ -88,10 +88,8 @@ export class ReplacedFiles {
   }
 
   /** Takes over another file, whose name is never used again. Rejects as FileSystem. */
-  async add(kind: "segment" | "checkpoint", path: string, knownBytes?: number): Promise<void> {
-    const bytes = knownBytes ?? (await this.#sizeOf(path));
-    if (bytes === null) await removeFile(this.#fs, path, "covered");
-    else await this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
+  add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
+    return this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
   }
 
   /** Deletes the files that nothing holds. A file that cannot be deleted is left to the next start. */

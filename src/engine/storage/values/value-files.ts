@@ -50,6 +50,8 @@ export class ValueFiles {
   readonly #unreplaced = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
   readonly #damaged = new Set<number>();
+  /** The sizes of closed segments whose files are still there. */
+  readonly #closedBytes = new Map<number, Record<SegmentPart, number>>();
   #named: readonly number[];
   readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
@@ -237,14 +239,20 @@ export class ValueFiles {
       if (filed?.values && segment.hasLostValues && !(await isAsWritten(segment, filed.values)))
         this.#unreplaced.add(filed.number);
       if (filed !== undefined && segment.damage !== null) this.#damaged.add(filed.number);
+      if (filed !== undefined)
+        this.#closedBytes.set(filed.number, { keys: segment.keys.size, values: segment.values.size });
       this.#filed.delete(segment);
       for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
     }
     if (segments.length > 0) await this.#sweep();
   }
 
-  #remove(path: string): Promise<void> {
-    return this.#replaced?.add("segment", path) ?? removeFile(this.#fs, path, "covered");
+  /** Files that no store has had are of no use to a holder. */
+  #remove(number: number, part: SegmentPart): Promise<void> {
+    const path = this.pathOf(number, part);
+    const bytes = this.#closedBytes.get(number)?.[part];
+    if (this.#replaced === undefined || bytes === undefined) return removeFile(this.#fs, path, "covered");
+    return this.#replaced.add("segment", path, bytes);
   }
 
   async #sweep(): Promise<void> {
@@ -253,8 +261,9 @@ export class ValueFiles {
     for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
       if (this.#unreplaced.has(number))
         await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-      else for (const part of SEGMENT_PARTS) await this.#remove(this.pathOf(number, part));
+      else for (const part of SEGMENT_PARTS) await this.#remove(number, part);
       this.#onDisk.delete(number);
+      this.#closedBytes.delete(number);
     }
   }
 }

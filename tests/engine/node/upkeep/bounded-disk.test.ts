@@ -57,6 +57,8 @@ async function singleServer(): Promise<Machine> {
       maxPendingRpcs: 10,
     },
     history: compactor,
+    // Held files have a budget of their own.
+    holds: { budgetBytes: 0, copyMs: 0 },
     snapshots: {
       entries: 100_000,
       bytes: 16 * UNIT,
