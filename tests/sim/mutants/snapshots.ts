@@ -2,7 +2,7 @@ import { NEVER_US } from "../../../src/sim/settings.ts";
 import { LEFT_BEHIND, SNAPSHOT_CRASHES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules S1 to S6: snapshots, and what they add to the rules for disks and replication. */
+/** Rules S1 to S7: snapshots, and what they add to the rules for disks and replication. */
 export const snapshotMutants: readonly Mutant[] = [
   {
     name: "log-removed-before-snapshot",
@@ -40,7 +40,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-never-resent",
-    seed: 4,
+    seed: 5,
     rule: "S6",
     violates: "Convergence",
     what: "A leader waits forever for the reply to a lost snapshot.",
@@ -59,6 +59,28 @@ export const snapshotMutants: readonly Mutant[] = [
     find: "raft.compact(snapshot, through,",
     replace: "raft.compact(snapshot, 0,",
     focus: targeting("checkIdleServers"),
+  },
+  {
+    name: "uncommitted-entry-leaves-memory",
+    seed: 1,
+    rule: "S7",
+    violates: "Log Matching",
+    what: "An entry leaves the window as soon as it is durable.",
+    file: "src/engine/raft/fetches.ts",
+    find: "log.release(Math.min(appliedIndex, durability.durableIndex));",
+    replace: "log.release(durability.durableIndex);",
+    focus: { servers: 3, windowBytes: 0 },
+  },
+  {
+    name: "deleted-entries-fetched-for-ever",
+    seed: 3,
+    rule: "S6",
+    violates: "Convergence",
+    what: "A follower whose next entry cannot be read never gets the snapshot.",
+    file: "src/engine/raft/snapshots.ts",
+    find: "if (nextIndex === needsSnapshotAt) return nextIndex <= snapshot.index;",
+    replace: "if (nextIndex === needsSnapshotAt) return false;",
+    focus: { ...LEFT_BEHIND, heldBytes: 0 },
   },
   {
     name: "replaced-snapshot-stays",
