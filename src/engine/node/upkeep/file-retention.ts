@@ -12,7 +12,12 @@ import { isDiskFull } from "../../../base/errors.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { ReplacedFiles, RetentionPolicy } from "../../storage/retention/replaced-files.ts";
-import { applyRetentionRule, type Hold, type ReplacedFile } from "../../storage/retention/retention-rule.ts";
+import {
+  applyRetentionRule,
+  bytesOf,
+  type Hold,
+  type ReplacedFile,
+} from "../../storage/retention/retention-rule.ts";
 import type { Timer } from "../clock.ts";
 import type { ArchiveProgress } from "../feed/archive-progress.ts";
 import type { HoldOptions, NodeContext } from "../node-parts.ts";
@@ -81,9 +86,13 @@ export class FileRetention implements RetentionPolicy {
     );
     for (const hold of dropped) this.#report(hold, budgetBytes);
     // The segments are read back as late as possible, so that the log outlasts all damage until its last moment.
+    // Unchecked files are served first, so they must be checked before they leave no budget for a new file.
+    const unchecked = files.filter((file) => file.lastIndex > this.#readBackIndex);
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
     this.#isReadBackDue =
-      this.#isOnlyVoter && withoutRepair.toDelete.some((file) => file.lastIndex > this.#readBackIndex);
+      this.#isOnlyVoter &&
+      (bytesOf(unchecked) > REPAIR_SHARE * budgetBytes ||
+        withoutRepair.toDelete.some((file) => unchecked.includes(file)));
     if (toDelete.length < files.length) this.#plan(SWEEP_MS);
     return toDelete;
   }

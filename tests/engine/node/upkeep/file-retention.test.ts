@@ -169,3 +169,17 @@ test.each([
     expect([holding.member.storage.hasDamagedValues, holding.failures]).toEqual([isDamaged, []]);
   },
 );
+
+test("K2, P15: at the only voter, an archive that fills the budget costs no other archive a file", async () => {
+  const holding = await Holding.create();
+  holding.raft.voters = [1];
+  holding.holds.budgetBytes = 3000;
+  holding.archives.expect(["silent"]);
+  for (let n = 0; n < 12; n++) {
+    holding.report("busy", holding.member.durableIndex + 1);
+    await holding.checkpoint();
+    await holding.logFilesAfter(3);
+  }
+  // The one event is about the silent archive.
+  expect(holding.events).toEqual(["holdDropped"]);
+});
