@@ -15,7 +15,7 @@ import {
   type ArchivePoint,
   originOf,
 } from "./choice.ts";
-import { coverageText, markText, missingText, timeText } from "./coverage-text.ts";
+import { atText, coverageText, markText, missingText, timeText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
 import { confirmBefore, confirmUntraced, confirmAcrossGaps } from "./confirmation.ts";
@@ -223,7 +223,7 @@ function refusalOf(
   const ways = [
     span === null
       ? "Nothing before it can be restored"
-      : `The last state before it that can be restored is ${markText(span.last)}: use --at ${span.last.revision}`,
+      : `The last state before it that can be restored is ${markText(span.last)}: use --at ${atText(span.last)}`,
     ...(next === undefined ? [] : [`The next one is ${markText(next.first)}`]),
   ];
   return new RaftKvError("corruption", `${what}: ${causes.join("; ")}. ${ways.join(". ")}`);

@@ -125,6 +125,7 @@ function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: re
     index: reached,
     revision: marks.reduce((most, mark) => Math.max(most, mark.revision), 0),
     timeMs: marks.reduce((beforeMs, mark) => timeAfter(beforeMs, mark.timeMs || beforeMs), 0),
+    ...(!marks.some((mark) => mark.index === reached && mark.revision > 0) && { mayBeLater: true }),
   };
   return { first: { index, revision, timeMs }, last, bases, logs };
 }

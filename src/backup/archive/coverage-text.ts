@@ -7,9 +7,15 @@ export function timeText(timeMs: number): string {
 }
 
 /** Returns such as "2026-03-01T14:05:00.000Z (revision 12)". */
-export function markText({ index, revision, timeMs }: Mark): string {
-  const place = revision === 0 ? `entry ${index}` : `revision ${revision}`;
+export function markText({ index, revision, timeMs, mayBeLater }: Mark): string {
+  const place =
+    revision === 0 ? `entry ${index}` : `revision ${revision}${mayBeLater === true ? " or later" : ""}`;
   return timeMs === 0 ? place : `${timeText(timeMs)} (${place})`;
+}
+
+/** Returns the argument of --at that restores the state. */
+export function atText({ revision, timeMs, mayBeLater }: Mark): string {
+  return mayBeLater === true && timeMs > 0 ? timeText(timeMs) : `${revision}`;
 }
 
 export function spanText({ first, last }: Span): string {

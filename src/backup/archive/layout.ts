@@ -45,6 +45,8 @@ export interface Mark {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
+  /** The revision is that of an earlier entry. A member knows no revisions for the log that it has held across a restart. */
+  readonly mayBeLater?: boolean;
 }
 
 export interface BaseName extends Mark, HistoryName {

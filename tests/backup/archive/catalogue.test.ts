@@ -11,7 +11,7 @@ import {
   startTimeMs,
   type ArchivePoint,
 } from "../../../src/backup/archive/choice.ts";
-import { coverageText, markText, missingText } from "../../../src/backup/archive/coverage-text.ts";
+import { atText, coverageText, markText, missingText } from "../../../src/backup/archive/coverage-text.ts";
 import {
   formatObjectName,
   parseObjectName,
@@ -112,12 +112,22 @@ test("a span has only later logs, and ends with the last known revision and time
     logName(51, 51, { revision: 0, timeMs: 0, firstTimeMs: 0 }),
   ];
   const span = spanOf(...names);
-  expect([span.logs.length, span.last]).toEqual([3, { index: 51, revision: 50, timeMs: secondMs(50) }]);
+  expect([span.logs.length, span.last]).toEqual([
+    3,
+    { index: 51, revision: 50, timeMs: secondMs(50), mayBeLater: true },
+  ]);
   expect([sizesSinceBase(span), historyOf(...names).bytes]).toEqual([{ baseBytes: 10, logBytes: 20 }, 60]);
   expect(timeSinceBase(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
   expect(timeSinceBase(span)).toBe(19_000);
   expect(timeSinceBase(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
   expect(timeSinceBase(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12)))).toBe(3000);
+});
+
+test("K2: the end of a span whose last names have no revision is not taken for the last named revision", () => {
+  const { last } = spanOf(baseName(2), logName(3, 9, { revision: 0 }));
+  expect(markText(last)).toEndWith("(revision 2 or later)");
+  expect(atText(last)).toBe(new Date(secondMs(9)).toISOString());
+  expect(atText(spanOf(baseName(2), logName(3, 9, { revision: 0 }), baseName(9)).last)).toBe("9");
 });
 
 test("bases of one entry are ordered by their upload and name, and histories by their end", () => {
