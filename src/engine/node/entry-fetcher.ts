@@ -10,6 +10,9 @@ import { maxCatchUpBytes } from "./upkeep/file-retention.ts";
 /** The pause after a read that has found no free file descriptor. */
 const RETRY_MS = 100;
 
+/** Under a low `transferBytesPerSecond`, a large read would keep the chunks of a snapshot waiting. */
+const BURST_SECONDS = 1 / 16;
+
 export class EntryFetcher {
   readonly #node: NodeContext;
   readonly #rate: TransferRate;
@@ -50,7 +53,10 @@ export class EntryFetcher {
   /** Resolves to null if the snapshot costs less. Otherwise the entries take their turn as its chunks would. */
   async #readInPlaceOfSnapshot(wanted: Fetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
-    const fetched = bytes > maxCatchUpBytes(this.#node, wanted.from) ? null : await this.#read(wanted);
+    if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;
+    const burstBytes = BURST_SECONDS * this.#node.snapshots.transferBytesPerSecond;
+    const maxBytes = Math.min(wanted.maxBytes, Math.max(wanted.messageBytes, burstBytes));
+    const fetched = await this.#read({ ...wanted, maxBytes });
     if (fetched !== null) await this.#pause(this.#rate.reserve(entriesByteLength(fetched.entries)));
     return fetched;
   }

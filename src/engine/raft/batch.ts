@@ -74,6 +74,8 @@ export interface Fetch extends EntryLimits {
   readonly from: LogIndex;
   /** The follower that lacks the entries. null: this server applies them, after its start. */
   readonly follower: MemberId | null;
+  /** The limit of each AppendEntries that carries them. */
+  readonly messageBytes: number;
 }
 
 export interface FetchedEntries {

@@ -5,7 +5,7 @@
  * Example: a leader has discarded its log up to entry 500, and its window begins at 900. A follower returns with the log up to 300.
  *
  *   1. The leader fetches 301 to 899. The driver returns 301 to 360, from a file that it has held for this follower.
- *   2. The leader sends them as an ordinary AppendEntries, and fetches from 361, until the follower reaches the window.
+ *   2. The leader sends them as ordinary AppendEntries, and fetches from 361, until the follower reaches the window.
  *   3. If a fetch fails, the follower gets the snapshot. If the snapshot ends before the entry, the leader tries again with each
  *      heartbeat. Meanwhile the driver replaces the damaged file with a newer snapshot.
  */
@@ -17,6 +17,9 @@ import type { RaftState } from "./state.ts";
 
 /** The share of `windowBytes` that stays although no follower is known to lack it. A new leader then reads no file for a follower that lags a little. */
 const TAIL_SHARE = 1 / 16;
+
+/** Bounds the memory of one fetch. */
+const MAX_FETCH_BYTES = 4 * 1024 * 1024;
 
 /** Drops the entries from memory that the disk has, and that nothing is about to need. Called once per turn. */
 export function shrinkWindow(state: RaftState): void {
@@ -30,17 +33,28 @@ export function shrinkWindow(state: RaftState): void {
   if (log.releasedBytes > options.windowBytes) log.shrink(Infinity, options.windowBytes - tailBytes);
 }
 
-/** Asks for the next entries of a follower, one fetch at a time. A follower that is down costs no reads. */
-export function fetchFor(state: RaftState, follower: MemberId, progress: Progress, maxBytes: number): void {
+/**
+ * Asks for the next entries of a follower, one fetch at a time. A follower that is down costs no reads.
+ *
+ * A read takes several turns, in each of which a busy leader accepts more than one message holds. So a fetch has the bytes of all
+ * messages that may be sent now. It has the entries of only one, because clients wait while they are decoded.
+ */
+export function fetchFor(
+  state: RaftState,
+  follower: MemberId,
+  progress: Progress,
+  messageBytes: number,
+): void {
   if (progress.pendingFetch !== null || progress.hasMissedRequest) return;
   const { log, options } = state;
-  const through = log.windowStart - 1;
+  const messages = progress.state === "probe" ? 1 : options.maxInflight - progress.inflight;
   progress.pendingFetch = {
     follower,
     from: progress.nextIndex,
-    through,
+    through: log.windowStart - 1,
     maxEntries: options.maxBatchEntries,
-    maxBytes,
+    maxBytes: Math.max(messageBytes, Math.min(messages * messageBytes, MAX_FETCH_BYTES)),
+    messageBytes,
   };
   state.fetches.push(progress.pendingFetch);
 }
@@ -60,7 +74,8 @@ export class Replay {
     const entries = this.#entries;
     if (entries.length === 0 && this.isDue(state, from)) {
       const { maxCommittedPerBatch: maxEntries, maxBatchBytes: maxBytes } = state.options;
-      this.#pending = { follower: null, from, through: state.log.windowStart - 1, maxEntries, maxBytes };
+      const through = state.log.windowStart - 1;
+      this.#pending = { follower: null, from, through, maxEntries, maxBytes, messageBytes: maxBytes };
       state.fetches.push(this.#pending);
     }
     this.#entries = [];

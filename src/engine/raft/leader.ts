@@ -198,18 +198,24 @@ export function sendFetched(
     progress.paused = !needsSnapshot(state, progress);
     return;
   }
-  const request: AppendEntries = {
-    kind: "appendEntries",
-    term: state.currentTerm,
-    leaderId: state.id,
-    prevLogIndex: fetched.previous.index,
-    prevLogTerm: fetched.previous.term,
-    entries: leadingEntries(fetched.entries, 0, wanted.maxEntries, wanted.maxBytes),
-    leaderCommit: state.commitIndex,
-    round: role.reads.latest,
-  };
-  progress.sent(request);
-  sendAppendEntries(state, peer, progress, request);
+  const { maxEntries, maxBytes, messageBytes } = wanted;
+  const all = leadingEntries(fetched.entries, 0, maxEntries, maxBytes);
+  for (let at = 0; at === 0 || (at < all.length && progress.canSend(state.options.maxInflight));) {
+    const previous = all[at - 1] ?? fetched.previous;
+    const request: AppendEntries = {
+      kind: "appendEntries",
+      term: state.currentTerm,
+      leaderId: state.id,
+      prevLogIndex: previous.index,
+      prevLogTerm: previous.term,
+      entries: leadingEntries(all, at, maxEntries, messageBytes),
+      leaderCommit: state.commitIndex,
+      round: role.reads.latest,
+    };
+    progress.sent(request);
+    sendAppendEntries(state, peer, progress, request);
+    at += request.entries.length;
+  }
 }
 
 /**

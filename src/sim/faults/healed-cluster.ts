@@ -253,7 +253,7 @@ export class HealedCluster {
     const { network, disk, snapshot, maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
     const bytes = Math.max(...servers.map(({ snapshotBytes }) => snapshotBytes));
     const entries = Math.max(...servers.map(({ node }) => node?.status().lastLogIndex ?? 0));
-    // Entries that have left the leader's memory are read one message at a time, whatever `maxInflight` is.
+    // Entries that have left the leader's memory are read `maxBatchEntries` at a time, whatever `maxInflight` is.
     const onDisk = Math.max(0, (this.leader?.node.status().windowStart ?? 0) - 1);
     const roundTrips = (onDisk + (entries - onDisk) / maxInflight) / maxBatchEntries;
     const messages = bytes / snapshot.maxChunkBytes + roundTrips;

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
+import { entriesByteLength } from "../../../src/engine/raft/entry.ts";
 import type { Fetch } from "../../../src/engine/raft/batch.ts";
 import { termsOf } from "../../../src/engine/raft/persistent-state.ts";
 import { Raft } from "../../../src/engine/raft/raft.ts";
@@ -191,3 +192,19 @@ test.each([false, true])(
     expect(raft.fetched(fetch, null)).toBe(isReplaced);
   },
 );
+
+test("S7: one fetch fills all messages that may be in flight, so that a follower gains on a busy leader", () => {
+  const maxBatchBytes = entriesByteLength(LOG.slice(0, 1));
+  const options = { windowBytes: 0, maxBatchEntries: 10, maxBatchBytes, maxInflight: 3 };
+  const leader = new TestServer({ log: LOG, options }).elect();
+  leader.acceptAll(1);
+  leader.turn((raft) => raft.applied(9));
+  returnWith(leader, 2);
+  const rounds = [0, 1].map(() => {
+    answer(leader);
+    return appendsIn(leader.acceptAll(), 2)
+      .filter(({ entries }) => entries.length > 0)
+      .map(shapeOf);
+  });
+  expect(rounds).toEqual([["2+1"], ["3+1", "4+1", "5+1"]]);
+});
