@@ -178,6 +178,12 @@ function logEvent(log: Logger, event: NodeEvent): void {
         fields,
         "limitReached",
       );
+    case "heldFileDamaged":
+      return log.warn(
+        "an old log file is damaged: a follower gets a snapshot instead, and an agent asks another member",
+        fields,
+        "damage",
+      );
     case "fileDamaged":
       return log.warn("a file is damaged, and will be written anew from memory", fields, "damage");
     case "snapshotFailed":

@@ -22,6 +22,8 @@ export type NodeEvent =
   | { readonly kind: "snapshotRefused"; readonly from: MemberId; readonly why: string }
   /** Old log files are deleted although `holder` needs them, because they take more than `maxBytes`. */
   | { readonly kind: "holdDropped"; readonly holder: string; readonly maxBytes: number }
+  /** An old log file cannot be read. The member's own state does not depend on it. */
+  | { readonly kind: "heldFileDamaged"; readonly path: string }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }

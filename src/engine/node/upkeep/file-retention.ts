@@ -69,6 +69,7 @@ export class FileRetention implements RetentionPolicy {
     this.#files = files;
     this.#archives = archives;
     files.policy = this;
+    files.onDamage = (path) => node.onEvent({ kind: "heldFileDamaged", path });
     if (!files.isEmpty) this.#plan(SWEEP_MS);
   }
 

@@ -32,6 +32,8 @@ interface OldLogFile extends ReplacedFile {
 
 export class ReplacedFiles {
   policy = KEEP_NOTHING;
+  /** Called once for each held log file that a read finds damaged. */
+  onDamage: (path: string) => void = () => {};
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #owner: LogOwner;
@@ -103,16 +105,20 @@ export class ReplacedFiles {
   async read(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null> {
     const file = this.#files.find(({ lastIndex }) => lastIndex >= from);
     if (file === undefined || !("firstIndex" in file) || file.firstIndex > from) return null;
-    file.scanned ??= this.#scan(file.name).catch((error: unknown) => {
+    file.scanned ??= this.#scanHeld(file);
+    const logFile = await file.scanned;
+    if (logFile === null) return null;
+    const through = Math.min(limits.through, file.lastIndex);
+    return readEntries(this.#fs, file.path, logFile, from, { ...limits, through });
+  }
+
+  async #scanHeld(file: OldLogFile): Promise<LogFile | null> {
+    const logFile = await this.#scan(file.name).catch((error: unknown) => {
       file.scanned = undefined;
       throw error;
     });
-    const logFile = await file.scanned;
-    if (logFile === null) return null;
-    return readEntries(this.#fs, file.path, logFile, from, {
-      ...limits,
-      through: Math.min(limits.through, file.lastIndex),
-    });
+    if (logFile === null && this.#files.includes(file)) this.onDamage(file.path);
+    return logFile;
   }
 
   async close(): Promise<void> {

@@ -72,7 +72,7 @@ test.each(["held", "named"])(
   },
 );
 
-test("a damaged or unreadable held file does not stop a start", async () => {
+test("a damaged or unreadable held file does not stop a start, and is reported once", async () => {
   const { disk, fs, storage } = await held();
   await storage.close();
   await fs.writeFile(`${DIRECTORY}/${logFileName(1)}`, Buffer.from("no log"));
@@ -80,7 +80,10 @@ test("a damaged or unreadable held file does not stop a start", async () => {
     path.endsWith(logFileName(1)) ? { kind: "refuse", message: "EIO" } : null,
   );
   const restarted = await open(refusing);
-  expect(await restarted.storage.readLog(1, ANY)).toBeNull();
+  const reported: string[] = [];
+  defined(restarted.storage.replacedFiles, "real storage").onDamage = (path) => reported.push(path);
+  for (const from of [1, 2]) expect(await restarted.storage.readLog(from, ANY)).toBeNull();
+  expect(reported).toEqual([`${DIRECTORY}/${logFileName(1)}`]);
   expect((await restarted.storage.readLog(6, ANY))?.entries[0]).toEqual(ENTRIES[5]);
 });
 
