@@ -119,7 +119,9 @@ export async function burst(tenant: Tenant): Promise<void> {
     (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
   );
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
-  const seconds = (timeline.nowUs - beganUs) / 1e6;
+  // A call that has passed one rate, and is refused by another, gives its share back.
+  const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRate).length > 1);
+  const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUNDED_SECONDS : 0);
   const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
   for (const limit of points[0].limits.filter(
     (each) => !each.isDryRun && model.present.limits.includes(each),
@@ -158,6 +160,10 @@ export async function listTwice(root: DirectClient): Promise<void> {
     first.encoded.length <= seconds * (limit.readBytesPerSecond ?? 0),
     () => `a list of ${first.encoded.length} bytes does not count for ${textOf([limit])}`,
   );
+}
+
+function isEnforcedRate(limit: Limit): boolean {
+  return !limit.isDryRun && MEASURES.some((measure) => !isQuota(measure) && limit[measure] !== undefined);
 }
 
 function textOf(limits: readonly Limit[]): string {
