@@ -14,15 +14,15 @@ export const SMALL_RESERVATIONS: RuntimeSettings = {
 export const MEMBER_SETTINGS: RuntimeSettings = {
   ...SMALL_RESERVATIONS,
   // The bytes that are allocated between two collections. By default they grow with the heap, in which the index counts.
-  BUN_JSC_gcMaxHeapSize: "8388608",
+  BUN_JSC_gcMaxHeapSize: "6291456",
   // With these four, a full collection is due when the heap has grown by a fifth: (factor - 1) / ratio - factor.
   // By default, most of a busy member's memory is garbage. The second and third set the factor on machines with more than 16 GB.
   BUN_JSC_smallHeapGrowthFactor: "11",
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
-  // A heap below (1 - ratio) times this size gets no full collection.
-  BUN_JSC_largeHeapSize: "330000000",
+  // A heap below (1 - ratio) times this size gets no full collection. A member starts with 4 MB, and its log has up to 4 MiB.
+  BUN_JSC_largeHeapSize: "150000000",
   // Bun also collects every second, which would take a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",
   // How often the allocator returns the free parts of its pages to the system. At the default of 100 ms, an idle member spends most of its CPU time on it.
