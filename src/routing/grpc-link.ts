@@ -7,7 +7,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { LinkObserver } from "../net/peer-transport.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import type { AskLeaderArgs, WireLeaderReply } from "../net/wire/wire.ts";
+import type { AskLeaderArgs, ListWriter, WireLeaderReply } from "../net/wire/wire.ts";
 import type {
   Forward,
   ForwardReply,
@@ -70,7 +70,11 @@ export class GrpcLink implements LeaderLink {
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
     const client = this.#clientsOf(to)?.writes;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
-    const { commands, checkedIndex, from } = request;
+    const { checkedIndex, from } = request;
+    const commands: ListWriter = (out, number) => {
+      for (let at = request.commands.length - 1; at >= 0; at--)
+        out.field(number, request.commands[at] as Buffer);
+    };
     client.send(
       "Forward",
       { commands, checkedIndex, from, clusterId: this.#clusterId, to },

@@ -18,7 +18,12 @@ export class ChainWriter extends MessageWriter {
   #linkedBytes = 0;
 
   override get byteLength(): number {
-    return super.byteLength + this.#linkedBytes;
+    return this.#ownBytes + this.#linkedBytes;
+  }
+
+  /** Not `super.byteLength`, for which the compiled code calls the runtime. */
+  get #ownBytes(): number {
+    return this.buffer.length - this.start;
   }
 
   override clear(): void {
@@ -33,7 +38,7 @@ export class ChainWriter extends MessageWriter {
 
   override range(range: ByteRange): void {
     if (range.length < MIN_LINKED_BYTES) return super.range(range);
-    this.#links.push({ range, followingBytes: super.byteLength });
+    this.#links.push({ range, followingBytes: this.#ownBytes });
     this.#linkedBytes += range.length;
   }
 

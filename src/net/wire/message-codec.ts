@@ -10,6 +10,7 @@ import type { ByteChain } from "../../base/byte-chain.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { writePrefix } from "../grpc/message.ts";
+import { type Shortcut, SHORTCUTS } from "./shortcuts.ts";
 import type { ListWriter, Outgoing } from "./wire.ts";
 import { invalid } from "../../base/received.ts";
 
@@ -33,15 +34,18 @@ export interface CodecOptions {
   readonly kinds: Readonly<Record<string, Kind>>;
   /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
   readonly maxFields: number;
+  /** A Shortcut for some messages, by their full names. */
+  readonly shortcuts?: Readonly<Record<string, object>>;
 }
 
 /**
  * The options for raft.proto. Its valid messages have at most 5,000 fields. A million empty entries in an AppendEntries would
  * take 0.7 s and 370 MB, and 8 million fit into a message.
  */
-const RAFT_OPTIONS: CodecOptions = {
+export const RAFT_OPTIONS: CodecOptions = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 10_000,
+  shortcuts: SHORTCUTS,
 };
 
 /** What a received message has in place of an absent field. */
@@ -84,6 +88,7 @@ export class MessageCodec<M extends object = object> {
   readonly #byNumber: readonly (Field | undefined)[];
   readonly #absent: Readonly<Message>;
   readonly #maxFields: number;
+  readonly #shortcut: Shortcut<M> | undefined;
 
   /** Returns the codec of a message, whose generated type is `M`. */
   static of<M extends object = object>(
@@ -97,6 +102,7 @@ export class MessageCodec<M extends object = object> {
     // The codec is registered before its fields, because a transaction can contain transactions.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFields = options.maxFields;
+    this.#shortcut = options.shortcuts?.[type.fullName] as Shortcut<M> | undefined;
     this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
@@ -108,22 +114,21 @@ export class MessageCodec<M extends object = object> {
 
   /** The message begins after `freeBytes` that the caller must fill. */
   encode(message: Outgoing<M>, freeBytes = 0): Buffer {
-    writer.clear();
-    this.#write(message as Message);
+    this.#writeWhole(message);
     return writer.toBuffer(freeBytes);
   }
 
   /** Returns the message with its prefix (grpc/message.ts). Long values of type bytes are not copied, and must stay as they are. */
   frameShared(message: Outgoing<M>): Buffer | ByteChain {
-    writer.clear();
-    this.#write(message as Message);
+    this.#writeWhole(message);
     writePrefix(writer);
     return writer.toChain();
   }
 
   /** Long values of type bytes are views of `bytes`. Throws if `bytes` is not a valid message. */
   decode(bytes: Buffer): M {
-    return this.read(new MessageCursor(bytes, 0, bytes.length));
+    const usual = this.#shortcut?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
+    return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);
   }
 
   /** Decodes the message at a cursor, which may limit the work. If a field occurs twice, the last value counts. */
@@ -157,6 +162,11 @@ export class MessageCodec<M extends object = object> {
       this.#fields.find((field) => field.name === name),
       "the generated types are stale",
     );
+  }
+
+  #writeWhole(message: Outgoing<M>): void {
+    writer.clear();
+    if (this.#shortcut?.write(writer, message) !== true) this.#write(message as Message);
   }
 
   #write(message: Message): void {

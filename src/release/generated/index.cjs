@@ -716,7 +716,10 @@ class ChainWriter extends MessageWriter {
   #links = [];
   #linkedBytes = 0;
   get byteLength() {
-    return super.byteLength + this.#linkedBytes;
+    return this.#ownBytes + this.#linkedBytes;
+  }
+  get #ownBytes() {
+    return this.buffer.length - this.start;
   }
   clear() {
     super.clear();
@@ -732,7 +735,7 @@ class ChainWriter extends MessageWriter {
   range(range) {
     if (range.length < MIN_LINKED_BYTES)
       return super.range(range);
-    this.#links.push({ range, followingBytes: super.byteLength });
+    this.#links.push({ range, followingBytes: this.#ownBytes });
     this.#linkedBytes += range.length;
   }
   toBuffer(freeBytes) {
@@ -841,6 +844,307 @@ function prefixOf(byteLength) {
 function writePrefix(writer) {
   writer.bytes(prefixOf(writer.byteLength));
 }
+var MIN_VIEWED_SHARE = 7 / 8;
+
+// src/net/wire/shortcuts.ts
+var CLUSTER_ID = 16;
+var MAX_FIELDS = 2048;
+var NO_BYTES = Buffer.alloc(0);
+var NONE = [];
+
+class UsualFields {
+  clusterId = "";
+  list = [];
+  #integers = Array.from({ length: 32 }, () => 0);
+  #presentBits = 0;
+  #knownId = "";
+  #knownIdBytes = NO_BYTES;
+  scan(cursor, integerBits, listTag = -1) {
+    this.clusterId = "";
+    this.#presentBits = 0;
+    if (this.list.length > 0)
+      this.list = [];
+    for (let fields = 0;cursor.at < cursor.end; fields++) {
+      if (fields === MAX_FIELDS)
+        return false;
+      const tag = cursor.integer();
+      const number = tag >>> 3;
+      if (tag === listTag)
+        this.list.push(cursor.message());
+      else if (tag === bytesTag(CLUSTER_ID) && (integerBits & HAS_CLUSTER_ID) !== 0)
+        this.#readId(cursor);
+      else if (number === 0 || number >= 32 || tag !== integerTag(number))
+        return false;
+      else if ((integerBits & 1 << number) === 0)
+        return false;
+      else {
+        this.#integers[number] = cursor.integer();
+        this.#presentBits |= 1 << number;
+      }
+    }
+    return true;
+  }
+  takeList() {
+    const { list } = this;
+    if (list.length === 0)
+      return NONE;
+    this.list = [];
+    return list;
+  }
+  optional(number) {
+    return (this.#presentBits & 1 << number) === 0 ? undefined : this.#integers[number];
+  }
+  integer(number) {
+    return this.optional(number) ?? 0;
+  }
+  flag(number) {
+    return this.integer(number) !== 0;
+  }
+  writeId(out, clusterId = "") {
+    if (clusterId !== this.#knownId)
+      this.#learnId(clusterId);
+    if (clusterId !== "")
+      out.field(CLUSTER_ID, this.#knownIdBytes);
+  }
+  #readId(cursor) {
+    const length = cursor.integer();
+    const { bytes, at } = cursor;
+    cursor.advance(length);
+    const known = this.#knownIdBytes;
+    let same = 0;
+    while (same < length && bytes[at + same] === known[same])
+      same++;
+    const isKnown = same === length && length === known.length;
+    this.clusterId = isKnown ? this.#knownId : bytes.toString("utf8", at, at + length);
+  }
+  #learnId(clusterId) {
+    this.#knownId = clusterId;
+    this.#knownIdBytes = Buffer.from(clusterId);
+  }
+}
+var usual = new UsualFields;
+var HAS_CLUSTER_ID = 1;
+function bitsOf(numbers) {
+  return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
+}
+function writeOptional(out, number, value) {
+  if (value === undefined)
+    return;
+  out.integer(value);
+  out.integer(integerTag(number));
+}
+function writeInteger(out, number, value = 0) {
+  if (value !== 0)
+    writeOptional(out, number, value);
+}
+function writeFlag(out, number, value = false) {
+  if (value)
+    writeOptional(out, number, 1);
+}
+var APPEND = {
+  term: 1,
+  leaderId: 2,
+  prevLogIndex: 3,
+  prevLogTerm: 4,
+  leaderCommit: 6,
+  to: 17,
+  toIncarnation: 18,
+  runId: 31
+};
+var APPEND_BITS = bitsOf(APPEND) | HAS_CLUSTER_ID;
+var ENTRIES = 5;
+var appendEntries = {
+  write(out, message) {
+    const { entries } = message;
+    if (message.history !== undefined || typeof entries !== "function")
+      return false;
+    writeOptional(out, APPEND.runId, message.runId);
+    writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
+    writeOptional(out, APPEND.to, message.to);
+    usual.writeId(out, message.clusterId);
+    writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
+    entries(out, ENTRIES);
+    writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
+    writeInteger(out, APPEND.prevLogIndex, message.prevLogIndex);
+    writeInteger(out, APPEND.leaderId, message.leaderId);
+    writeInteger(out, APPEND.term, message.term);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, APPEND_BITS, bytesTag(ENTRIES)))
+      return null;
+    return {
+      term: usual.integer(APPEND.term),
+      leaderId: usual.integer(APPEND.leaderId),
+      prevLogIndex: usual.integer(APPEND.prevLogIndex),
+      prevLogTerm: usual.integer(APPEND.prevLogTerm),
+      entries: usual.takeList(),
+      leaderCommit: usual.integer(APPEND.leaderCommit),
+      clusterId: usual.clusterId,
+      to: usual.optional(APPEND.to),
+      toIncarnation: usual.optional(APPEND.toIncarnation),
+      history: null,
+      runId: usual.optional(APPEND.runId)
+    };
+  }
+};
+var APPENDED = {
+  term: 1,
+  success: 2,
+  conflictIndex: 16,
+  conflictTerm: 17,
+  diskFull: 18,
+  cannotCallLeader: 19,
+  isWritingSlowly: 20,
+  roomBytes: 25,
+  timeOfDayMs: 26,
+  isWatched: 27
+};
+var APPENDED_BITS = bitsOf(APPENDED);
+var appendEntriesReply = {
+  write(out, message) {
+    if (message.history !== undefined)
+      return false;
+    writeFlag(out, APPENDED.isWatched, message.isWatched);
+    writeOptional(out, APPENDED.timeOfDayMs, message.timeOfDayMs);
+    writeOptional(out, APPENDED.roomBytes, message.roomBytes);
+    writeFlag(out, APPENDED.isWritingSlowly, message.isWritingSlowly);
+    writeFlag(out, APPENDED.cannotCallLeader, message.cannotCallLeader);
+    writeFlag(out, APPENDED.diskFull, message.diskFull);
+    writeInteger(out, APPENDED.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPENDED.conflictIndex, message.conflictIndex);
+    writeFlag(out, APPENDED.success, message.success);
+    writeInteger(out, APPENDED.term, message.term);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, APPENDED_BITS))
+      return null;
+    return {
+      term: usual.integer(APPENDED.term),
+      success: usual.flag(APPENDED.success),
+      conflictIndex: usual.integer(APPENDED.conflictIndex),
+      conflictTerm: usual.integer(APPENDED.conflictTerm),
+      diskFull: usual.flag(APPENDED.diskFull),
+      cannotCallLeader: usual.flag(APPENDED.cannotCallLeader),
+      isWritingSlowly: usual.flag(APPENDED.isWritingSlowly),
+      roomBytes: usual.optional(APPENDED.roomBytes),
+      timeOfDayMs: usual.optional(APPENDED.timeOfDayMs),
+      isWatched: usual.flag(APPENDED.isWatched),
+      history: null
+    };
+  }
+};
+var FORWARD = { checkedIndex: 2, from: 3, to: 17 };
+var FORWARD_BITS = bitsOf(FORWARD) | HAS_CLUSTER_ID;
+var COMMANDS = 1;
+var forward = {
+  write(out, message) {
+    const { commands } = message;
+    if (typeof commands !== "function")
+      return false;
+    writeOptional(out, FORWARD.to, message.to);
+    usual.writeId(out, message.clusterId);
+    writeOptional(out, FORWARD.from, message.from);
+    writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
+    commands(out, COMMANDS);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS)))
+      return null;
+    return {
+      commands: usual.takeList().map(({ bytes, at, end }) => part(bytes, at, end)),
+      checkedIndex: usual.integer(FORWARD.checkedIndex),
+      from: usual.optional(FORWARD.from),
+      clusterId: usual.clusterId,
+      to: usual.optional(FORWARD.to)
+    };
+  }
+};
+var FORWARDED = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
+var FORWARDED_BITS = bitsOf(FORWARDED);
+var leaderReply = {
+  write(out, message) {
+    const { refusal = "", answer, status, error, reason, withheld } = message;
+    if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined)
+      return false;
+    writeInteger(out, FORWARDED.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARDED.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARDED.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARDED.accepted, message.accepted);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, FORWARDED_BITS))
+      return null;
+    return {
+      accepted: usual.integer(FORWARDED.accepted),
+      refusal: "",
+      rightsIndex: usual.integer(FORWARDED.rightsIndex),
+      committedIndex: usual.integer(FORWARDED.committedIndex),
+      committedTerm: usual.integer(FORWARDED.committedTerm),
+      answer: NO_BYTES,
+      status: 0,
+      error: "",
+      reason: "",
+      withheld: NONE
+    };
+  }
+};
+var READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 };
+var READ_INDEX_BITS = bitsOf(READ_INDEX) | HAS_CLUSTER_ID;
+var readIndex = {
+  write(out, message) {
+    writeOptional(out, READ_INDEX.runId, message.runId);
+    writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
+    writeInteger(out, READ_INDEX.askerId, message.askerId);
+    writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
+    usual.writeId(out, message.clusterId);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, READ_INDEX_BITS))
+      return null;
+    return {
+      clusterId: usual.clusterId,
+      supportedVersion: usual.optional(READ_INDEX.supportedVersion),
+      askerId: usual.integer(READ_INDEX.askerId),
+      askerTerm: usual.integer(READ_INDEX.askerTerm),
+      runId: usual.optional(READ_INDEX.runId)
+    };
+  }
+};
+var INDEX_READ = { index: 1, indexTerm: 24 };
+var INDEX_READ_BITS = bitsOf(INDEX_READ);
+var readIndexReply = {
+  write(out, message) {
+    if ((message.error ?? message.code ?? message.leaderId) !== undefined)
+      return false;
+    writeInteger(out, INDEX_READ.indexTerm, message.indexTerm);
+    writeInteger(out, INDEX_READ.index, message.index);
+    return true;
+  },
+  read(cursor) {
+    if (!usual.scan(cursor, INDEX_READ_BITS))
+      return null;
+    return {
+      index: usual.integer(INDEX_READ.index),
+      error: "",
+      code: "OK",
+      leaderId: undefined,
+      indexTerm: usual.integer(INDEX_READ.indexTerm)
+    };
+  }
+};
+var SHORTCUTS = {
+  ".raft.AppendEntriesArgs": appendEntries,
+  ".raft.AppendEntriesReply": appendEntriesReply,
+  ".raft.ForwardArgs": forward,
+  ".raft.LeaderReply": leaderReply,
+  ".raft.ReadIndexArgs": readIndex,
+  ".raft.ReadIndexReply": readIndexReply
+};
 
 // src/base/received.ts
 function invalid(message) {
@@ -854,7 +1158,8 @@ var AS_CURSOR = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_OPTIONS = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
-  maxFields: 1e4
+  maxFields: 1e4,
+  shortcuts: SHORTCUTS
 };
 var ABSENT = {
   number: 0,
@@ -877,12 +1182,14 @@ class MessageCodec {
   #byNumber;
   #absent;
   #maxFields;
+  #shortcut;
   static of(type, options = RAFT_OPTIONS) {
     return codecs.get(options)?.get(type) ?? new MessageCodec(type, options);
   }
   constructor(type, options) {
     codecs.set(options, (codecs.get(options) ?? new Map).set(type, this));
     this.#maxFields = options.maxFields;
+    this.#shortcut = options.shortcuts?.[type.fullName];
     this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber = [];
     for (const field of this.#fields)
@@ -891,18 +1198,17 @@ class MessageCodec {
     this.#absent = Object.fromEntries(this.#fields.filter(({ absent }) => absent !== undefined).map(({ name, absent }) => [name, absent]));
   }
   encode(message, freeBytes = 0) {
-    writer2.clear();
-    this.#write(message);
+    this.#writeWhole(message);
     return writer2.toBuffer(freeBytes);
   }
   frameShared(message) {
-    writer2.clear();
-    this.#write(message);
+    this.#writeWhole(message);
     writePrefix(writer2);
     return writer2.toChain();
   }
   decode(bytes) {
-    return this.read(new MessageCursor(bytes, 0, bytes.length));
+    const usual = this.#shortcut?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
+    return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : usual;
   }
   read(cursor) {
     const message = { ...this.#absent };
@@ -932,6 +1238,11 @@ class MessageCodec {
   }
   #named(name) {
     return defined(this.#fields.find((field) => field.name === name), "the generated types are stale");
+  }
+  #writeWhole(message) {
+    writer2.clear();
+    if (this.#shortcut?.write(writer2, message) !== true)
+      this.#write(message);
   }
   #write(message) {
     for (const field of this.#fields) {
@@ -1035,7 +1346,7 @@ function fieldOf(field, options) {
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : ABSENT[kind];
   if (field.repeated)
-    absent = NONE;
+    absent = NONE2;
   else if (field.partOf !== null)
     absent = undefined;
   return {
@@ -1049,7 +1360,7 @@ function fieldOf(field, options) {
     message
   };
 }
-var NONE = [];
+var NONE2 = [];
 
 // src/calling/rpcs.ts
 var SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" };
