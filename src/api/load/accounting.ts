@@ -102,10 +102,11 @@ export class Accounting {
   #count(finished: FinishedCall, times: number): void {
     const tables = this.#current ?? this.#beginSecond();
     const { path } = finished;
-    if (METHODS.get(path)?.uncounted) return;
+    const rpc = METHODS.get(path);
+    if (rpc?.uncounted) return;
     const uses = finished.uses();
     const load = figuresOf(finished, uses);
-    const example = { method: path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
+    const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
     tables.addClient(finished.client(), example, load, times);
     for (const [prefix, share] of shares(load, uses)) tables.prefixes.add(prefix, share, times);
     if (this.#exactCalls === 0) tables.total.isEstimate = true;

@@ -26,22 +26,29 @@ export class ClientTable {
   /** Whether rows were dropped. */
   isEstimate = false;
   #rows = new Map<string, ClientRow>();
+  /** The row of the last call. The next one is often from the same client, and comparing is quicker than building a name. */
+  #last: ClientRow | null = null;
 
   add(client: Client, example: Example, load: LoadFigures, times = 1): void {
-    const name = nameOf(client);
-    let row = this.#rows.get(name);
-    if (row === undefined) {
-      if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
-      const { address, port } = client;
-      row = { address, port, user: cut(client.user), load: new LoadCounters(), method: "", key: "", lead: 0 };
-      this.#rows.set(nameOf(row), row);
-    }
+    const row = this.#last !== null && isSame(this.#last, client) ? this.#last : this.#rowOf(client);
+    this.#last = row;
     row.load.add(load, times);
     row.lead += (row.method === example.method ? times : -times) * load.cost;
     if (row.lead > 0) return;
     row.lead = -row.lead;
     row.method = example.method;
     row.key = cut(example.key);
+  }
+
+  #rowOf(client: Client): ClientRow {
+    const known = this.#rows.get(nameOf(client));
+    if (known !== undefined) return known;
+    if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
+    const { address, port } = client;
+    const user = detached(cut(client.user));
+    const row = { address, port, user, load: new LoadCounters(), method: "", key: "", lead: 0 };
+    this.#rows.set(nameOf(row), row);
+    return row;
   }
 
   addAll(other: ClientTable): void {
@@ -56,8 +63,13 @@ export class ClientTable {
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     this.#rows = new Map(heaviest(this.rows(), count).map((row) => [nameOf(row), row]));
+    this.#last = null;
     this.isEstimate = true;
   }
+}
+
+function isSame(one: Client, other: Client): boolean {
+  return one.port === other.port && one.address === other.address && one.user === other.user;
 }
 
 function nameOf({ address, port, user }: Client): string {
@@ -65,5 +77,5 @@ function nameOf({ address, port, user }: Client): string {
 }
 
 function cut(text: ByteString): ByteString {
-  return text === "" ? text : detached(text.slice(0, MAX_NAME_BYTES));
+  return text.length <= MAX_NAME_BYTES ? text : detached(text.slice(0, MAX_NAME_BYTES));
 }

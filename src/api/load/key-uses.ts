@@ -5,7 +5,8 @@ import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.t
 import { METHODS } from "../../net/methods.ts";
 import type { Operation } from "../../engine/kv/txn/transaction.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { decoderOf, keysOfRequest } from "../calls/request.ts";
+import type { Declaration } from "../../net/declaration.ts";
+import { type Decoder, decoderOf, keysOfRequest } from "../calls/request.ts";
 
 /** One operation of a request. */
 export interface KeyUse {
@@ -29,12 +30,20 @@ const FRAMING_BYTES = 4;
 /** A request that was refused for its size still has keys. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
+const NO_BYTES = Buffer.alloc(0);
+
+const decoders = new Map<Declaration, Decoder<unknown>>();
+
+function decoderOfAnySize(rpc: Declaration): Decoder<unknown> {
+  return decoderOf(rpc, ANY_SIZE);
+}
+
 /** Returns the operations of a request in their order, with both branches of a transaction. */
 export function keyUsesOf(path: string, call: Pick<ServerCall, "record">): readonly KeyUse[] {
   const [rpc, { request, decoded }] = [METHODS.get(path), call.record];
   if (rpc?.format.keys === undefined || (request ?? decoded) === null) return [];
   const { operation, name } =
-    keysOfRequest(rpc, decoderOf(rpc, ANY_SIZE), call, request ?? Buffer.alloc(0)) ?? {};
+    keysOfRequest(rpc, decoders.getOrInsertComputed(rpc, decoderOfAnySize), call, request ?? NO_BYTES) ?? {};
   const uses: KeyUse[] = [];
   if (operation) addUses(uses, operation);
   return name === undefined ? uses : uses.map(({ kind }) => keyUse(kind, singleKey(name)));

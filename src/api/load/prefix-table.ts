@@ -22,7 +22,7 @@ export class PrefixTable {
     let row = this.#rows.get(cut);
     if (row === undefined) {
       if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_FOLDING);
-      row = this.#rows.get(cut) ?? { prefix: detached(cut), load: new LoadCounters() };
+      row = this.#rows.get(cut) ?? { prefix: cut === key ? key : detached(cut), load: new LoadCounters() };
       this.#rows.set(row.prefix, row);
     }
     row.load.add(load, times);
