@@ -4,6 +4,7 @@
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
  */
+import { part } from "../../base/part.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { RecordReader } from "./http2/record-reader.ts";
@@ -60,6 +61,9 @@ export interface MessageReceiver {
   /** Returns whether the rest of a message of this size may arrive. If not, the receiver must call `allowRest` later. */
   admits?(byteLength: number): boolean;
 }
+
+/** A view keeps its whole buffer in memory, of which only the message is counted. */
+const MIN_VIEWED_SHARE = 7 / 8;
 
 /** Finds the messages that arrive on a stream. */
 export class MessageReader extends RecordReader {
@@ -131,12 +135,13 @@ export class MessageReader extends RecordReader {
   }
 
   /**
-   * Returns a message that can be kept. One that fits into a frame is copied: it is part of what the socket delivered,
-   * which may be a thousand times as large. A larger message already has a buffer of its own.
+   * Returns a message that can be kept. One that fits into a frame is part of what the socket delivered, which may be a thousand
+   * times as large. So it is copied, unless it is nearly all of that. A larger message already has a buffer of its own.
    */
   #own(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
+    if (byteLength >= MIN_VIEWED_SHARE * bytes.length) return part(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

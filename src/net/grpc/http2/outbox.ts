@@ -31,6 +31,13 @@ const MAX_TURN_BYTES = 64 * 1024;
 /** How long an answer to a PING waits. Clients that check whether a connection is alive wait for seconds. */
 const PING_DELAY_MS = 25;
 
+/**
+ * With this PING, grpc-go measures whether its windows limit a transfer. They do not while less than half of a window is sent in
+ * PING_DELAY_MS, so the answer then waits longer. Each answer wakes the process twice: for its timer, and for the next PING.
+ */
+const BANDWIDTH_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
+const BANDWIDTH_PING_DELAY_MS = 100;
+
 const PING_PAYLOAD = Buffer.alloc(8);
 
 /**
@@ -104,6 +111,8 @@ export class Outbox implements Task {
   #isFlushDue = false;
   /** The payload of the PING that is not answered yet. */
   #ping: Buffer | null = null;
+  /** The data that was sent since that PING arrived. */
+  #bytesSincePing = 0;
   /** For each PING that the peer has not answered, oldest first. */
   readonly #pingCallbacks: (() => void)[] = [];
   /** Data that was encoded or sent since the last write. */
@@ -237,9 +246,17 @@ export class Outbox implements Task {
    * gets data and its last PING was answered. With prompt answers, that is a second write and read for every call.
    */
   answerPing(payload: Uint8Array): void {
-    if (this.#ping === null) setTimeout(() => this.#acknowledgePing(), PING_DELAY_MS);
+    if (this.#ping === null) setTimeout(() => this.#pingIsDue(), PING_DELAY_MS);
     else this.#acknowledgePing();
     this.#ping = Buffer.from(payload);
+    this.#bytesSincePing = 0;
+  }
+
+  #pingIsDue(): void {
+    const canWait =
+      this.#bytesSincePing < DEFAULT_WINDOW_BYTES / 2 && this.#ping?.equals(BANDWIDTH_PING) === true;
+    if (canWait) setTimeout(() => this.#acknowledgePing(), BANDWIDTH_PING_DELAY_MS);
+    else this.#acknowledgePing();
   }
 
   /** Sends a PING. When `onAnswer` is called, the peer has seen all earlier frames. */
@@ -384,6 +401,7 @@ export class Outbox implements Task {
     stream.sendWindowBytes -= byteLength;
     this.#windowBytes -= byteLength;
     this.#writeBytes += byteLength;
+    this.#bytesSincePing += byteLength;
     if (!isComplete && byteLength < MIN_USEFUL_BYTES) return;
     stream.sentFrames += 1;
     this.#memory.hasRead = true;

@@ -209,6 +209,16 @@ test("a PING is answered, with a call and alone", async () => {
   expect(answers()).toEqual(["12345678", "abcdefgh"]);
 });
 
+test("the PING with which grpc-go measures the bandwidth is answered later on a quiet connection", async () => {
+  const { port } = await startServer({});
+  const peer = rawClient(port);
+  const sentAtMs = performance.now();
+  peer.out.frame(FRAME.ping, 0, 0, Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]));
+  peer.flush();
+  await waitFor("the answer", () => peer.received.some(({ type }) => type === FRAME.ping));
+  expect(performance.now() - sentAtMs).toBeGreaterThan(100);
+});
+
 test("a peer that answers each PING is not given up, even if timers are late", async () => {
   const reasons: string[] = [];
   let pings = 0;
