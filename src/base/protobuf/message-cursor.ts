@@ -82,10 +82,7 @@ export class MessageCursor {
     return this.wideInteger();
   }
 
-  /**
-   * As `integer`, for fields that mostly have more than 28 bits. Once `integer` has returned such numbers, the compiler lets it return
-   * lengths as doubles, too, and those slow down everything that gets them.
-   */
+  /** As `integer`, for fields that mostly have more than 28 bits: `integer` would read their first bytes twice. */
   wideInteger(): number {
     let value = 0;
     // A negative number is large when read without its sign, and its complement is small.

@@ -29,7 +29,7 @@ const MAX_RESULT_KEYS = 32;
 const TIME = 41;
 const AUTHOR = 42;
 
-/** Constants, because `read` compares each tag with most of them, also before it is optimised. */
+/** Constants, because `read` compares each tag with most of them. */
 const KEY_TAG = bytesTag(KEY);
 const VALUE_TAG = bytesTag(VALUE);
 const ROUTER_ID_TAG = integerTag(ROUTER_ID);

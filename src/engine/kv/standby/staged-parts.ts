@@ -5,7 +5,7 @@
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type Tables } from "../store/stored-version.ts";
-import type { VersionId } from "../store/version-table.ts";
+import { CHECKSUM, type VersionId } from "../store/version-table.ts";
 
 /** The field `version` of the first part. That of a block of stamps is 1. */
 const FIRST_VERSION = 2;
@@ -51,7 +51,7 @@ export class StagedParts {
   }
 
   recordWith(checksum: number): KeyVersion | null {
-    const id = this.#ids.values().find((each) => this.#tables.versions.checksum(each) === checksum);
+    const id = this.#ids.values().find((each) => this.#tables.versions.get(each, CHECKSUM) === checksum);
     return id === undefined ? null : new StoredVersion(this.#tables, id, "");
   }
 

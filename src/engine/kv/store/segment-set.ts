@@ -134,7 +134,7 @@ export class SegmentSet {
         at,
         versions.get(id, LENGTH),
         versions.get(id, OFFSET),
-        versions.checksum(id),
+        versions.get(id, CHECKSUM),
       );
     } catch (error) {
       if (!isDamage(error)) throw error;
@@ -184,7 +184,7 @@ export class SegmentSet {
         at,
         length,
         offset,
-        versions.checksum(id),
+        versions.get(id, CHECKSUM),
         this.tuning.chunkBytes,
       )
     )
@@ -367,7 +367,7 @@ export class SegmentSet {
       key: this.#keys.text(versions.get(id, KEY)),
       modRevision: versions.wide(id, MOD),
       valueLength: versions.get(id, LENGTH),
-      valueChecksum: versions.checksum(id),
+      valueChecksum: versions.get(id, CHECKSUM),
     };
   }
 
@@ -468,7 +468,7 @@ export class SegmentSet {
       version: versions.wide(id, VERSION),
       lease: versions.lease(id),
       valueLength,
-      valueChecksum: versions.checksum(id),
+      valueChecksum: versions.get(id, CHECKSUM),
       keyLength,
     });
     this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);

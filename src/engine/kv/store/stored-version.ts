@@ -3,7 +3,16 @@ import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, LeaseId, Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
-import { CREATE, KEY, LENGTH, MOD, VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+import {
+  CHECKSUM,
+  CREATE,
+  KEY,
+  LENGTH,
+  MOD,
+  VERSION,
+  type VersionId,
+  type VersionTable,
+} from "./version-table.ts";
 
 /** What a store consists of. */
 export interface Tables {
@@ -40,7 +49,7 @@ export class StoredVersion implements KeyVersion {
     this.version = versions.wide(id, VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
-    this.valueChecksum = versions.checksum(id);
+    this.valueChecksum = versions.get(id, CHECKSUM);
     this.id = id;
     this.#tables = tables;
   }

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
-import { FORMER, MOD, NO_VERSION } from "./version-table.ts";
+import { CHECKSUM, FORMER, MOD, NO_VERSION } from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
 /** Returns a value for another member, also one that is compacted but not freed; null if the store lacks it. */
@@ -36,7 +36,7 @@ function versionWith(
   const { versions } = store;
   let id = store.index.latest(key);
   for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, FORMER))
-    if (versions.wide(id, MOD) === modRevision && versions.checksum(id) === checksum)
+    if (versions.wide(id, MOD) === modRevision && versions.get(id, CHECKSUM) === checksum)
       return store.version(id);
   return null;
 }

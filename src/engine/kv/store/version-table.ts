@@ -103,11 +103,6 @@ export class VersionTable {
     (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | field] = value;
   }
 
-  /** As `get`. Numbers from 2^31 on are doubles: had `get` returned one, the compiler would take all its results for doubles. */
-  checksum(id: VersionId): number {
-    return (this.#narrow[id >>> PAGE_BITS] as Uint32Array)[((id & PAGE_MASK) << 4) | CHECKSUM] as number;
-  }
-
   wide(id: VersionId, field: WideField): number {
     const value = (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] as number;
     // As an integer where it is one: a double slows down everything that gets it.

@@ -1,7 +1,7 @@
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
 import { readValueOf, type Tables } from "./stored-version.ts";
-import { CREATE, KEY, LENGTH, MOD, VERSION, sink, type VersionId } from "./version-table.ts";
+import { CHECKSUM, CREATE, KEY, LENGTH, MOD, VERSION, sink, type VersionId } from "./version-table.ts";
 
 const NO_BYTES = Buffer.alloc(0);
 
@@ -50,7 +50,7 @@ export class VersionView implements ShownVersion {
   }
 
   valueChecksum(): number {
-    return this.#tables.versions.checksum(this.id);
+    return this.#tables.versions.get(this.id, CHECKSUM);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {
