@@ -67,7 +67,7 @@ export function certainGaps(
  * Returns what follows "The archive"; null if no gap reaches into the kept period. Older gaps do not count, because the removal of
  * expired objects leaves such gaps while it runs, and for as long as the storage refuses some deletes.
  */
-export function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
+function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
   const gaps = all.filter((gap) => nowMs < endMs(gap) + keepMs);
   if (gaps.length === 0) return null;
   const count = gaps.length === 1 ? "a gap" : `${gaps.length} gaps`;
