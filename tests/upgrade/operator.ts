@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { defined } from "../../src/base/assert.ts";
+import { firstIndexOfLogFile, isLogFile } from "../../src/engine/storage/server-files.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import type { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -94,6 +96,13 @@ export class UpgradeOperator {
     const { id } = await this.status(n);
     const state = await Bun.file(join(this.members.dataDirectory(n), `server_${id}.json`)).text();
     return /"segments":\s*\[\s*\d/.test(state);
+  }
+
+  /** Resolves to whether a log file begins at or before the entry. */
+  async holdsLog(n: number, index: number): Promise<boolean> {
+    const { id } = await this.status(n);
+    const names = await readdir(join(this.members.dataDirectory(n), `server_${id}`));
+    return names.some((name) => isLogFile(name) && firstIndexOfLogFile(name) <= index);
   }
 
   async lead(n: number): Promise<void> {

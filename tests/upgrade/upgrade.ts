@@ -66,6 +66,7 @@ const withRollback: Plan = async (cluster, step, load) => {
     await cluster.stop(n);
     const others = MEMBERS.filter((other) => other !== n);
     const [writer = 0] = others;
+    const firstMissed = (await cluster.status(writer)).lastLogIndex + 1;
     await history.extend(writer);
     await history.compact(writer);
     // From version 2 on, a leader sends entries from its log files if it can. So the first file must fill up, and be deleted.
@@ -79,7 +80,13 @@ const withRollback: Plan = async (cluster, step, load) => {
     });
     // Only the leader keeps the files that a follower lacks.
     const follower = (await statuses()).findIndex(({ role }) => role !== "leader");
-    await cluster.lead(others[follower] ?? writer);
+    const successor = others[follower] ?? writer;
+    // For some seconds every member holds them for a copy, and a new leader would send their entries.
+    await waitFor(
+      "the first missed entry is deleted",
+      async () => IS_FIRST || !(await cluster.holdsLog(successor, firstMissed)),
+    );
+    await cluster.lead(successor);
     await cluster.start(n, program);
     await cluster.logs(n, /installed/);
     await history.check(n);
