@@ -61,7 +61,8 @@ async function damageLast({ site, set, clients }: Installation, what: "log" | "c
   const pod = defined(set.pods.at(-1), "there is a member");
   await callOnce(site.authenticator.asServer, pod.address, "TakeSnapshot", {}, 5000);
   for (let left = 3; left > 0; left--) await clients.put(pod);
-  await site.sleep(2000);
+  // With its held log files, the member could do without the checkpoint.
+  await site.sleep(what === "log" ? 2000 : 15_000);
   await pod.stop();
   const { volume } = pod.drive;
   const files =

@@ -1,5 +1,6 @@
 import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
+import { isLogFile } from "../../../src/engine/storage/server-files.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
 import { giveUpMissingValues } from "../../../src/sim/lifecycle/disk-faults.ts";
 import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
@@ -19,6 +20,12 @@ function loseOldestValues({ ledger }: Site, { drive: { volume } }: Machine, what
   );
 }
 
+function heldLogFilesOf({ drive: { volume } }: Machine) {
+  const named = volume.files().filter(({ name }) => /^server_\d+\.json$/.test(name));
+  const state = named.map(({ file }) => Buffer.from(file.read(0, file.size)).toString()).join();
+  return volume.files().filter(({ name }) => isLogFile(name) && !state.includes(name));
+}
+
 async function loseLastCopy(site: Site): Promise<void> {
   const [behind, ...others] = site.machines;
   const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
@@ -30,6 +37,13 @@ async function loseLastCopy(site: Site): Promise<void> {
   await write();
   await behind.stop();
   await write();
+  // The log files that are held for the member would have the values.
+  for (const machine of others) {
+    await machine.stop();
+    for (const { parent, name } of heldLogFilesOf(machine)) parent.remove(name);
+    machine.start();
+  }
+  await site.require("a write", () => clients.put(others[0] ?? behind));
   loseOldestValues(site, behind, "file");
   expect(site.ledger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
   for (const machine of others) loseOldestValues(site, machine, "content");
