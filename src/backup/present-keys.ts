@@ -52,15 +52,26 @@ const KEYS_BYTES = 64 * 1024;
 /** Opens a snapshot. `directory` gets the temporary file. Rejects as readBackupFile. */
 export async function openPresentKeys(fs: FileSystem, path: string, directory: string): Promise<PresentKeys> {
   const content = (await isFormat1Snapshot(fs, path)) ? null : await readBackupCheckpoint(fs, path);
-  if (content === null || content.segmentList === null) return openUnsegmented(fs, path);
+  if (content === null || content.segmentList === null) return openIndexed(fs, path);
   const { segments } = content.segmentList;
   const whole = await openPart(fs, path, content.info.totalBytes);
   return {
     content,
     async *pages(range) {
-      await using file = await BatchFile.create<Location>(directory);
       const all = locationsIn({ ...whole, start: content.file.size }, segments, range);
-      for await (const page of lastOfEachKey(all, file)) yield presentKeysOf(whole, page);
+      let isSorted = false;
+      try {
+        await using file = await BatchFile.create<Location>(directory);
+        for await (const page of lastOfEachKey(all, file)) {
+          isSorted = true;
+          yield presentKeysOf(whole, page);
+        }
+      } catch (error) {
+        if (isSorted || !(error instanceof Error && "syscall" in error)) throw error;
+        // The directory is full or read-only. The index needs only memory.
+        await using indexed = await openIndexed(fs, path);
+        yield* indexed.pages(range);
+      }
     },
     // The file was only read, so a failure to close it loses nothing.
     [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}),
@@ -74,8 +85,8 @@ export async function countKeys(keys: PresentKeys): Promise<number> {
   return count;
 }
 
-/** Snapshots of the first releases have no segments, and can only be loaded whole. */
-async function openUnsegmented(fs: FileSystem, path: string): Promise<PresentKeys> {
+/** Loads a snapshot whole. Those of the first releases have no segments, and can only be read so. */
+async function openIndexed(fs: FileSystem, path: string): Promise<PresentKeys> {
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;
   return {

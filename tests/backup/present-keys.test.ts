@@ -40,3 +40,10 @@ test("S5: a damaged value is not read", async () => {
   await using keys = await openPresentKeys(fs, "/damaged", tmpdir());
   await expect(readAll(keys)).rejects.toThrow("a value is damaged");
 });
+
+test("without a place for the temporary file, the keys are still read", async () => {
+  const fs = (await recordedDisk("95f98a20")).mount();
+  await using usual = await openPresentKeys(fs, "/backup", tmpdir());
+  await using keys = await openPresentKeys(fs, "/backup", "/dev/null/no-directory");
+  expect(await countKeys(keys)).toBe(await countKeys(usual));
+});
