@@ -129,8 +129,9 @@ export class FileRetention implements RetentionPolicy {
 
   /** The oldest files are the most likely to be from before the damage. */
   #repairHolds(budgetBytes: number): readonly Hold[] {
-    if (this.#node.storage.hasDamagedValues)
-      return [logHold("the repair of damaged values", 1, REPAIR_SHARE * budgetBytes, "oldest")];
+    // The only voter has no other copy, so its repair comes before any archive.
+    const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
+    if (this.#node.storage.hasDamagedValues) return [logHold("the repair of damaged values", 1, maxBytes, "oldest")];
     if (!this.#isOnlyVoter) return [];
     return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
   }

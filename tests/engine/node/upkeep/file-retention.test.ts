@@ -160,6 +160,8 @@ test.each([
   async (isDamaged, count) => {
     const holding = await Holding.create();
     holding.raft.voters = [1];
+    // The one file takes more than half of it.
+    holding.holds.budgetBytes = 1000;
     await holding.checkpoint();
     await holding.restart();
     const path = `${FILES.directory}/${valueFileName(1, "values")}`;
