@@ -176,7 +176,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
-            requests: { cpu: 250m, memory: 512Mi }
+            requests: { cpu: 200m, memory: 128Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

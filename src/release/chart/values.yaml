@@ -26,7 +26,7 @@ persistence:
   storageClass: ""
 
 resources:
-  requests: { cpu: 250m, memory: 256Mi }
+  requests: { cpu: 200m, memory: 128Mi }
   limits: { memory: 1Gi }
 
 auth:

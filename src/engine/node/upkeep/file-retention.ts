@@ -131,7 +131,8 @@ export class FileRetention implements RetentionPolicy {
   #repairHolds(budgetBytes: number): readonly Hold[] {
     // The only voter has no other copy, so its repair comes before any archive.
     const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
-    if (this.#node.storage.hasDamagedValues) return [logHold("the repair of damaged values", 1, maxBytes, "oldest")];
+    if (this.#node.storage.hasDamagedValues)
+      return [logHold("the repair of damaged values", 1, maxBytes, "oldest")];
     if (!this.#isOnlyVoter) return [];
     return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
   }
