@@ -184,7 +184,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/raftkv }
             - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }
+            - { name: temporary, mountPath: /var/tmp }
       volumes:
+        - { name: temporary, emptyDir: {} }
         - name: tls
           secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
   volumeClaimTemplates:

@@ -241,6 +241,14 @@ longTest(
   },
 );
 
+test("a member of kubernetes.yaml has a writable /var/tmp, which undo and export need", async () => {
+  const manifests = parse(await Bun.file(`${CHART}/../kubernetes.yaml`).text());
+  expect(find(manifests, "StatefulSet", "raftkv").spec.template.spec).toMatchObject({
+    containers: [{ volumeMounts: expect.arrayContaining([{ name: "temporary", mountPath: "/var/tmp" }]) }],
+    volumes: expect.arrayContaining([{ name: "temporary", emptyDir: {} }]),
+  });
+});
+
 longTest("cert-manager replaces the Job", async () => {
   const all = await render("tls.certManager.enabled=true,tls.extraHosts={10.0.0.1,kv.example.com}");
   expect(all.map(({ kind }) => kind)).not.toContain("Job");
