@@ -26,6 +26,7 @@ import { describeError, RaftKvError } from "../base/errors.ts";
 import { isLoopback } from "../base/loopback.ts";
 import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
+import { clusterSecretIn } from "./secret-text.ts";
 
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
 export const MIN_SECRET_LENGTH = 32;
@@ -162,7 +163,7 @@ export class ClusterSecret {
   #read(): string | null {
     if (this.#secret !== null || this.#path === null) return this.#secret;
     try {
-      const text = readFileSync(this.#path, "utf8").trim();
+      const text = clusterSecretIn(readFileSync(this.#path));
       if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;
     } catch {
       // A command of another user may not read it, and a frontend may be there before its servers.

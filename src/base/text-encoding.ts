@@ -3,3 +3,8 @@ export function encodingOf([first, second]: Uint8Array): "utf-8" | "utf-16le" | 
   if (first === 0xff && second === 0xfe) return "utf-16le";
   return first === 0xfe && second === 0xff ? "utf-16be" : "utf-8";
 }
+
+/** Returns the text of a file in UTF-8 or UTF-16, without its byte order mark. */
+export function decodeText(bytes: Uint8Array): string {
+  return new TextDecoder(encodingOf(bytes)).decode(bytes);
+}

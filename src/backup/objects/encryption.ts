@@ -6,7 +6,7 @@
 import { hash, hkdfSync } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { encodingOf } from "../../base/text-encoding.ts";
+import { decodeText } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_SIGNATURE = "age-encryption.org/v1\n";
@@ -47,7 +47,7 @@ export class ArchiveKey {
       throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
     }
     const bytes = await readKeyFile(file);
-    return ArchiveKey.parse(file, new TextDecoder(encodingOf(bytes)).decode(bytes));
+    return ArchiveKey.parse(file, decodeText(bytes));
   }
 
   static async parse(file: string, text: string): Promise<ArchiveKey> {

@@ -1,10 +1,12 @@
 /** Reads the password of root and the secret of the members. Each is in a file or a variable, because `ps` shows flags. */
 import { readFileSync } from "node:fs";
 import { ClusterSecret, MIN_SECRET_LENGTH } from "../../auth/cluster-secret.ts";
+import { clusterSecretIn, passwordLines } from "../../auth/secret-text.ts";
 import { MAX_PASSWORD_BYTES } from "../../api/etcd/auth/auth-service.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { formatAddress, isLocalAddress } from "../../base/config/peers.ts";
 import { describeError } from "../../base/errors.ts";
+import { createLogger } from "../../base/observability/logger.ts";
 import { OS_SYSTEM, type System } from "../../server/system.ts";
 import { warnOfUnused } from "../legacy/tolerance.ts";
 import { UsageError } from "../shared/result.ts";
@@ -20,8 +22,7 @@ export async function rootPasswordOf(flags: Flags, environment: Environment): Pr
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
-    const password =
-      path === null ? environment["ETCD_ROOT_PASSWORD"] : valueIn(path, "--root-password-file");
+    const password = path === null ? environment["ETCD_ROOT_PASSWORD"] : rootPasswordIn(path);
     if (!password) return null;
     if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES)
       throw new UsageError(`the password of root has more than ${MAX_PASSWORD_BYTES} bytes`);
@@ -33,10 +34,23 @@ export async function rootPasswordOf(flags: Flags, environment: Environment): Pr
   }
 }
 
+function rootPasswordIn(path: string): string | undefined {
+  const lines = passwordLines(contentOf(path, "--root-password-file"));
+  if (lines.length > 1)
+    createLogger("server").warn(
+      "the file has several lines: a new cluster takes only the first as root's password",
+      { path },
+    );
+  return lines[0];
+}
+
 /** Returns a system in which the member proves itself with the given secret; null: none is given. Throws UsageError, also if one is needed and missing. */
 export function systemWithSecret({ flags, found }: Place, environment: Environment): System | null {
   const path = flags["secret-file"];
-  const text = (path === null ? environment["ETCD_CLUSTER_SECRET"] : valueIn(path, "--secret-file"))?.trim();
+  const text =
+    path === null
+      ? environment["ETCD_CLUSTER_SECRET"]?.trim()
+      : clusterSecretIn(contentOf(path, "--secret-file"));
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   const how = `"openssl rand -hex 32" creates one`;
   if (!text) {
@@ -56,14 +70,14 @@ export function systemWithSecret({ flags, found }: Place, environment: Environme
   return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
 }
 
-/** Returns the content of a file without the line ends at its end. Throws UsageError, which names `source`. */
-export function valueIn(path: string, source: string): string {
-  let text;
+/** Throws UsageError, which names `source`, if the file is unreadable or has no text. */
+export function contentOf(path: string, source: string): Buffer {
+  let bytes;
   try {
-    text = readFileSync(path, "utf8").replace(/[\r\n]+$/, "");
+    bytes = readFileSync(path);
   } catch (error) {
     throw new UsageError(`cannot read ${source} ${path}: ${describeError(error)}`);
   }
-  if (text === "") throw new UsageError(`${source} ${path} is empty`);
-  return text;
+  if (passwordLines(bytes).length === 0) throw new UsageError(`${source} ${path} is empty`);
+  return bytes;
 }

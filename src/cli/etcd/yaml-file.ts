@@ -1,5 +1,6 @@
 /** Reads a file as Go's library for YAML does, which accepts more than the standard. */
 import { readFileSync } from "node:fs";
+import { decodeText } from "../../base/text-encoding.ts";
 
 /** Directives, comments and empty lines, and the "---" that may follow them. */
 const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
@@ -15,7 +16,7 @@ const MAX_SEARCHED_LINES = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
 export function readYamlFile(path: string): unknown {
-  const text = firstDocument(decode(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
+  const text = firstDocument(decodeText(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
   try {
     return parse(text);
   } catch (cause) {
@@ -51,13 +52,6 @@ function isYaml(text: string): boolean {
   } catch {
     return false;
   }
-}
-
-/** PowerShell writes UTF-16, with a byte order mark. */
-function decode(bytes: Buffer): string {
-  const mark = bytes.toString("hex", 0, 2);
-  if (mark === "feff") bytes.swap16();
-  return bytes.toString(mark === "feff" || mark === "fffe" ? "utf16le" : "utf8").replace(/^\uFEFF/, "");
 }
 
 function firstDocument(text: string): string {

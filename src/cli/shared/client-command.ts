@@ -178,15 +178,18 @@ async function logIn(
   using client = new EtcdClient(addresses, timeout, dialer);
   const enabled = await client.isAuthEnabled();
   if (!enabled) return { dialer, login: null };
+  let accepted: Account | null = null;
   const authenticate: Authenticate = async (account) => {
     using connection = new EtcdClient(addresses, timeout, dialer);
-    return await connection.call("Auth/Authenticate", account);
+    const answer = await connection.call("Auth/Authenticate", account);
+    accepted = account;
+    return answer;
   };
-  return withLogin(user, async (account) => {
-    const login = new Login(async () => [account], dialer.network.clock);
+  return withLogin(user, async (accounts) => {
+    const login = new Login(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
     // Calls that are sent once, as those of a long download, need a token that is still valid.
     setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_MS).unref();
-    return { dialer: dialer.with(login.credentials(dialer.credentials)), login: account };
+    return { dialer: dialer.with(login.credentials(dialer.credentials)), login: accepted };
   });
 }

@@ -2,6 +2,7 @@
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
+import { loginPasswords } from "../../auth/secret-text.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Account } from "../../calling/login.ts";
 import { printableLines } from "../../base/observability/printable.ts";
@@ -21,23 +22,24 @@ export interface GivenUser {
   readonly isFromVariable?: boolean;
 }
 
-/** Calls `logIn` with the name and password that --user and --password-file stand for. Rejects with RaftKvError. */
+/** Calls `logIn` with the accounts to try for --user and --password-file. Rejects with RaftKvError. */
 export async function withLogin<T>(
   { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: GivenUser,
-  logIn: (login: Account) => Promise<T>,
+  logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
-  const given = file === null ? process.env["RAFTKV_PASSWORD"] || ofEtcdctl : await passwordIn(file);
+  if (file !== null) return logIn(await accountsIn(file, user));
+  const given = process.env["RAFTKV_PASSWORD"] || ofEtcdctl;
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   if (given || name === undefined || password === undefined) {
     const source = isFromVariable ? "ETCDCTL_PASSWORD" : "--password-file";
-    return logIn({ name: user, password: given || askPassword(`Password of ${user}: `, source) });
+    return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
-  return logIn({ name, password }).catch((error: unknown) => {
+  return logIn([{ name, password }]).catch((error: unknown) => {
     // A name may have a colon. The prompt does not repeat it, because it may be a mistyped password.
     const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isRefused || !hasTerminal()) throw error;
     const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;
-    return logIn({ name: user, password: askPassword(prompt, "--password-file") });
+    return logIn([{ name: user, password: askPassword(prompt, "--password-file") }]);
   });
 }
 
@@ -50,10 +52,15 @@ function hasTerminal(): boolean {
   }
 }
 
-/** Resolves to the first line of the file; of stdin for "-". */
-export async function passwordIn(file: string): Promise<string> {
-  const [line = ""] = (await (file === "-" ? Bun.stdin : Bun.file(file)).text()).split(/\r?\n/, 1);
-  return notEmpty(line);
+/** Resolves to the password of a file, followed by the others that a login tries. "-" is stdin. */
+export async function passwordsIn(file: string): Promise<readonly [string, ...string[]]> {
+  const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();
+  const [password = "", ...others] = loginPasswords(Buffer.from(bytes));
+  return [notEmpty(password), ...others];
+}
+
+export async function accountsIn(file: string, name: string): Promise<readonly Account[]> {
+  return (await passwordsIn(file)).map((password) => ({ name, password }));
 }
 
 /**
@@ -111,9 +118,13 @@ function notEmpty(password: string): string {
   return password;
 }
 
-/** Resolves to null if the file cannot be read again: it is a pipe, has been removed, or is being rewritten. */
-export async function currentPassword(file: string | null): Promise<string | null> {
-  if (file === null || file === "-") return null;
+/** Reads the password file again. Resolves to `known` if the file is a pipe, has been removed, or is being rewritten. */
+export async function currentAccounts(
+  file: string | null,
+  known: readonly Account[],
+): Promise<readonly Account[]> {
+  const name = known[0]?.name;
+  if (file === null || file === "-" || name === undefined) return known;
   const found = await stat(file).catch(() => null);
-  return found?.isFile() ? passwordIn(file).catch(() => null) : null;
+  return found?.isFile() ? accountsIn(file, name).catch(() => known) : known;
 }

@@ -5,7 +5,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { destinationOf } from "../../shared/connection/destination.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import type { CommonValues, ValuesOf } from "../../shared/command.ts";
-import { currentPassword, withLogin } from "../../shared/password.ts";
+import { currentAccounts, withLogin } from "../../shared/password.ts";
 
 interface LastingConnection {
   readonly addresses: readonly string[];
@@ -21,10 +21,10 @@ export async function lastingConnection(
   const { addresses, tlsFiles, user } = await destinationOf(values);
   const dialer = dialerOf(values, tlsFiles);
   if (user === null) return { addresses, dialer, user };
-  let account = await withLogin(user, async (given) => given);
+  let known = await withLogin(user, async (given) => given);
   const accounts = async (): Promise<readonly Account[]> => {
-    account = { ...account, password: (await currentPassword(user.passwordFile)) ?? account.password };
-    return [account];
+    known = await currentAccounts(user.passwordFile, known);
+    return known;
   };
   return { addresses, dialer, user: { accounts, timeoutMs: values.timeout } };
 }

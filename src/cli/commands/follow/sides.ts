@@ -18,7 +18,7 @@ import type { FollowParts } from "../../../standby/parts.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
 import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.ts";
-import { askPassword, currentPassword, passwordIn, withLogin } from "../../shared/password.ts";
+import { accountsIn, askPassword, currentAccounts, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
@@ -88,7 +88,7 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
     const dialer = new Dialer(
       files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
     );
-    const logins = loginsOf(user === null ? null : await sourceLogin(user, file), file);
+    const logins = loginsOf(user === null ? [] : await sourceAccounts(user, file), file);
     const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
     const certificateName = files?.cert ? commonNameOf(new X509Certificate(await readFile(files.cert))) : "";
     return {
@@ -105,25 +105,23 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
   }
 }
 
-async function sourceLogin(user: string, file: string | null): Promise<Account> {
-  if (file !== null) return { name: user, password: await passwordIn(file) };
-  const [, name = user, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
-  return {
-    name,
-    password: password ?? askPassword(`Password of ${user} at the source: `, "--source-password-file"),
-  };
+async function sourceAccounts(user: string, file: string | null): Promise<readonly Account[]> {
+  if (file !== null) return accountsIn(file, user);
+  const [, name = user, given] = /^([^:]+):(.+)$/s.exec(user) ?? [];
+  const password = given ?? askPassword(`Password of ${user} at the source: `, "--source-password-file");
+  return [{ name, password }];
 }
 
 /** The variables of etcdctl do not count, because they may be meant for either side. Rejects as `sourceSide`. */
 export async function standbySide(values: StandbyValues): Promise<Side> {
   try {
     const { addresses, tlsFiles, user } = await destinationOf(values, false);
-    const login = user && (await withLogin(user, async (given) => given));
+    const accounts = user === null ? [] : await withLogin(user, async (given) => given);
     return {
       name: "standby",
       addresses,
       dialer: dialerOf(values, tlsFiles),
-      logins: loginsOf(login, user?.passwordFile ?? null),
+      logins: loginsOf(accounts, user?.passwordFile ?? null),
     };
   } catch (error) {
     throw error instanceof UsageError ? error : ofSide("standby", error);
@@ -139,14 +137,14 @@ function ofSide(name: Side["name"], cause: unknown): RaftKvError {
 }
 
 /** The file is read again for each login. The former password is tried, too, because the standby gets a new one later. */
-function loginsOf(first: Account | null, file: string | null): Side["logins"] {
-  let logins = first === null ? [] : [first];
+function loginsOf(first: readonly Account[], file: string | null): Side["logins"] {
+  let latest = first;
+  let former: readonly Account[] = [];
   return async () => {
-    const password = await currentPassword(file);
-    const [latest] = logins;
-    if (latest !== undefined && password !== null && password !== latest.password)
-      logins = [{ ...latest, password }, latest];
-    return logins;
+    const current = await currentAccounts(file, latest);
+    if (!Bun.deepEquals(current, latest)) former = latest;
+    latest = current;
+    return [...latest, ...former];
   };
 }
 

@@ -3,7 +3,7 @@ import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
-import { askPassword, passwordIn } from "../../shared/password.ts";
+import { askPassword, passwordsIn } from "../../shared/password.ts";
 import { done, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
 import { authName, filePath } from "../../shared/values.ts";
@@ -123,7 +123,7 @@ export const userDeleteCommand = clientCommand({
 });
 
 async function newPassword(user: string, file: string | null): Promise<string> {
-  if (file !== null) return passwordIn(file);
+  if (file !== null) return (await passwordsIn(file))[0];
   // The text after a colon may be a password.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "

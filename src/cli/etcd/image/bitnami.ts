@@ -1,9 +1,10 @@
 /** What Bitnami's entry script does for a container: its variables, its configuration file and its user. */
 import { existsSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
+import { decodeText } from "../../../base/text-encoding.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { Environment } from "../flags.ts";
-import { valueIn } from "../secrets.ts";
+import { contentOf } from "../secrets.ts";
 import { isOnVolume, type Container } from "./container.ts";
 
 export const BITNAMI_DATA = "bitnami/etcd/data";
@@ -57,7 +58,7 @@ function withPlainNames(given: Environment): Record<string, string | undefined> 
       : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
     if (plain === name || !value) continue;
     environment.delete(name);
-    environment.set(plain, isInFile ? valueIn(value, name) : value);
+    environment.set(plain, isInFile ? decodeText(contentOf(value, name)).replace(/[\r\n]+$/, "") : value);
   }
   return Object.fromEntries(environment);
 }

@@ -1,0 +1,27 @@
+/** Turns the bytes of a file into a password or a cluster secret. Setting a secret and presenting it must read a file the same way. */
+import { decodeText } from "../base/text-encoding.ts";
+
+/** Returns the lines that are not empty. The first is the password. */
+export function passwordLines(bytes: Buffer): readonly string[] {
+  return decodeText(bytes).match(/[^\r\n]+/g) ?? [];
+}
+
+/**
+ * Returns the passwords to try at a login: the file's password, and then what release 0.5 may have set from the same file. That release
+ * did not decode the file, and took all of it for root's first password. An ordinary file yields one password.
+ */
+export function loginPasswords(bytes: Buffer): readonly string[] {
+  const [password] = passwordLines(bytes);
+  if (password === undefined) return [];
+  const wholeFile = bytes.toString().replace(/[\r\n]+$/, "");
+  const [firstLine = ""] = new TextDecoder().decode(bytes).split(/\r?\n/, 1);
+  return [...new Set([password, wholeFile, firstLine])].filter((text) => text !== "");
+}
+
+/**
+ * Returns the whole file, without a UTF-8 byte order mark and surrounding white space. UTF-16 is not decoded: during a rolling upgrade,
+ * members of two releases must derive the same key from one file, or they refuse each other.
+ */
+export function clusterSecretIn(bytes: Buffer): string {
+  return bytes.toString().trim();
+}
