@@ -197,6 +197,7 @@ export interface AppendEntriesReply {
   readonly roomBytes?: number;
   readonly timeOfDayMs?: number;
   readonly isWatched: boolean;
+  readonly electionTimeoutMs?: number;
   readonly history: LogHistory | null;
 }
 
@@ -209,6 +210,7 @@ export interface RequestVoteArgs {
   readonly preVote: boolean;
   readonly to?: number;
   readonly toIncarnation?: number;
+  readonly electionTimeoutMs?: number;
   readonly history: LogHistory | null;
 }
 

@@ -112,6 +112,7 @@ function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftO
     id,
     electionTimeoutMinTicks: electionTimeoutMinMs / tickMs,
     electionTimeoutMaxTicks: electionTimeoutMaxMs / tickMs,
+    electionTimeoutMs: electionTimeoutMinMs,
     heartbeatTicks: heartbeatMs / tickMs,
     maxBatchEntries: MAX_BATCH_ENTRIES,
     maxBatchBytes: MAX_BATCH_BYTES,

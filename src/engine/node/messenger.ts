@@ -153,6 +153,7 @@ export class Messenger {
       cannotCallLeader: report.cannotCallLeaderOf(term) || undefined,
       isWritingSlowly: report.isWritingSlowly || undefined,
       isWatched: this.isWatched() || undefined,
+      electionTimeoutMs: this.#node.raftOptions.electionTimeoutMs,
       roomBytes: isTight ? availableBytes : undefined,
       timeOfDayMs: this.#time.ownMs,
     };

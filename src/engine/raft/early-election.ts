@@ -35,8 +35,16 @@ export function suspectSplitVote({ earlyElection, nowTick, options }: RaftState)
   earlyElection.retryTick = Math.min(earlyElection.retryTick, nowTick + options.heartbeatTicks);
 }
 
-/** Returns whether this server comes before the rival: by a more complete log, or else by a lower id. */
-export function precedes({ id, log }: RaftState, rival: RequestVote): boolean {
-  const order = log.lastTerm - rival.lastLogTerm || log.lastIndex - rival.lastLogIndex;
+/** Returns whether this server comes before the rival: by a more complete log, a shorter election timeout, or else a lower id. */
+export function precedes(state: RaftState, rival: RequestVote): boolean {
+  const { id, log } = state;
+  const order =
+    log.lastTerm - rival.lastLogTerm || log.lastIndex - rival.lastLogIndex || timeoutLeadMs(state, rival);
   return order === 0 ? id < rival.candidateId : order > 0;
+}
+
+/** Returns by how much this server's election timeout is shorter than the rival's, or 0 if either is unknown. */
+export function timeoutLeadMs({ options }: RaftState, rival: RequestVote): number {
+  if (options.electionTimeoutMs === undefined || rival.electionTimeoutMs === undefined) return 0;
+  return rival.electionTimeoutMs - options.electionTimeoutMs;
 }

@@ -9,7 +9,14 @@
  */
 import type { RpcId } from "./batch.ts";
 import { memberOf } from "./configuration.ts";
-import { awaitRival, awaitVotes, beginEarlyElection, precedes, suspectSplitVote } from "./early-election.ts";
+import {
+  awaitRival,
+  awaitVotes,
+  beginEarlyElection,
+  precedes,
+  suspectSplitVote,
+  timeoutLeadMs,
+} from "./early-election.ts";
 import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
 import type { RequestVote, RequestVoteReply, TimeoutNow } from "./message.ts";
@@ -115,13 +122,23 @@ function requestVotes(state: RaftState, term: Term, preVote: boolean): void {
   for (const voter of state.configurations.voters) if (voter !== state.id) state.send(voter, request);
 }
 
-function voteRequest({ id, log }: RaftState, term: Term, preVote: boolean): RequestVote {
+function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boolean): RequestVote {
   const { lastIndex: lastLogIndex, lastTerm: lastLogTerm } = log;
-  return { kind: "requestVote", term, candidateId: id, lastLogIndex, lastLogTerm, preVote };
+  const { electionTimeoutMs } = options;
+  return {
+    kind: "requestVote",
+    term,
+    candidateId: id,
+    lastLogIndex,
+    lastLogTerm,
+    preVote,
+    electionTimeoutMs,
+  };
 }
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
+    if (timeoutLeadMs(state, request) > 0 && precedes(state, request)) overtake(state);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
     state.replies.push({ rpc, reply });
@@ -136,6 +153,18 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
     state.resetElectionTimer();
   }
   state.replyWhenDurable(rpc, { kind: "requestVoteReply", term: state.currentTerm, voteGranted });
+}
+
+/**
+ * Starts an early election against a rival that has asked first despite its longer timeout, as after a restart of the other members.
+ * This happens once in a term, because the rival may be the only server that reaches a majority.
+ */
+function overtake(state: RaftState): void {
+  if (hasLiveLeader(state) || state.role.kind === "candidate") return;
+  if (state.earlyElection !== null || state.overtookInTerm === state.currentTerm) return;
+  state.overtookInTerm = state.currentTerm;
+  beginEarlyElection(state);
+  stand(state);
 }
 
 /** In an early election, yields to a rival that got this server's pre-vote, or asks a later rival for its own. */

@@ -265,6 +265,7 @@ export function handleAppendEntriesReply(
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
   progress.isWatched = reply.isWatched === true;
+  progress.electionTimeoutMs = reply.electionTimeoutMs;
   // A follower that cannot store anything, or may have refused a snapshot, is tried again only with the next heartbeat.
   if (progress.hasDiskSpace && progress.nextIndex > state.log.base.index) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);

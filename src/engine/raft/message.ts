@@ -39,6 +39,8 @@ export interface RequestVote extends Addressed {
   readonly lastLogTerm: Term;
   /** Asks whether the receiver would vote in `term`. It changes nothing at the receiver (dissertation §9.6). */
   readonly preVote: boolean;
+  /** The candidate's minimum election timeout. Releases before 0.6 send none. */
+  readonly electionTimeoutMs?: number | undefined;
 }
 
 export interface RequestVoteReply {
@@ -78,6 +80,8 @@ export interface AppendEntriesReply {
   readonly history?: LogHistory | undefined;
   /** Clients of the follower wait for events, so it wants to learn of each commit at once. Added by its driver. */
   readonly isWatched?: boolean | undefined;
+  /** The follower's minimum election timeout, which ranks it as a successor. Added by its driver. */
+  readonly electionTimeoutMs?: number | undefined;
   /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;

@@ -7,6 +7,8 @@ export interface RaftOptions {
   /** Election timeouts are drawn at random from min to max, both included (Raft §5.2, §9.3). */
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;
+  /** The minimum timeout in a unit that members can compare, because their ticks may differ. The shorter one is preferred as leader. */
+  readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
   /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also WIDE_FACTOR. */
   readonly maxBatchEntries: number;

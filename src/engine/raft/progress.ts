@@ -61,6 +61,8 @@ export class Progress {
   hasDiskSpace = false;
   /** As in its last reply. */
   isWatched = false;
+  /** The follower's minimum election timeout, if it has reported one. */
+  electionTimeoutMs: number | undefined = undefined;
   /** See `Raft.awaitedBy`. */
   awaitedIndex: LogIndex = 0;
 

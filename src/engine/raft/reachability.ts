@@ -58,13 +58,21 @@ export function quickestVoters(state: RaftState, leader: Leader): readonly Reach
 }
 
 /**
- * Returns the servers that could take over: reachable voters with free disk space, those with the longest log first.
+ * Returns the servers that could take over: reachable voters with free disk space. The shortest election timeout comes first, and then
+ * the longest log. Under load the logs are seldom equal, so the timeout counts for each server that is at most one batch behind the best.
  */
 export function successors(state: RaftState, leader: Leader): readonly ReachableFollower[] {
   const { voters } = state.configurations;
-  return reachableFollowers(state, leader)
-    .filter(([id, { hasDiskSpace }]) => hasDiskSpace && voters.includes(id))
-    .toSorted(([a, left], [b, right]) => right.matchIndex - left.matchIndex || a - b);
+  const { maxBatchEntries, electionTimeoutMs: ownTimeoutMs = 0 } = state.options;
+  const able = reachableFollowers(state, leader).filter(
+    ([id, { hasDiskSpace }]) => hasDiskSpace && voters.includes(id),
+  );
+  const bestIndex = Math.max(...able.map(([, { matchIndex }]) => matchIndex));
+  const rank = ({ matchIndex, electionTimeoutMs = ownTimeoutMs }: Progress): number =>
+    bestIndex - matchIndex > maxBatchEntries ? Number.MAX_SAFE_INTEGER : electionTimeoutMs;
+  return able.toSorted(
+    ([a, left], [b, right]) => rank(left) - rank(right) || right.matchIndex - left.matchIndex || a - b,
+  );
 }
 
 /**

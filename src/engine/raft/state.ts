@@ -58,6 +58,8 @@ export class RaftState {
   electionElapsedTicks = 0;
   /** Set from evidence that the leader is gone, until this server votes for another one or knows a leader. */
   earlyElection: EarlyElection | null = null;
+  /** The last term in which this server stood for election to get ahead of a rival with a longer timeout. */
+  overtookInTerm: Term | null = null;
   /** Nothing more becomes durable here until there is free disk space again. */
   diskFull = false;
   /** A leader that has given way starts no election before this tick. */

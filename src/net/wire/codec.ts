@@ -39,6 +39,7 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
     lastLogIndex: counter("lastLogIndex", args.lastLogIndex),
     lastLogTerm: counter("lastLogTerm", args.lastLogTerm),
     preVote: args.preVote,
+    electionTimeoutMs: args.electionTimeoutMs,
     history: args.history ?? undefined,
     toIncarnation: args.toIncarnation,
   };
@@ -101,7 +102,7 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<WireAppendEntriesReply> {
   const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
-  const { isWatched, roomBytes, timeOfDayMs } = reply;
+  const { isWatched, electionTimeoutMs, roomBytes, timeOfDayMs } = reply;
   const wire = {
     term,
     success,
@@ -109,6 +110,7 @@ export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<Wi
     cannotCallLeader,
     isWritingSlowly,
     isWatched,
+    electionTimeoutMs,
     roomBytes,
     history: reply.history,
     timeOfDayMs,
@@ -127,6 +129,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
     isWatched: reply.isWatched || undefined,
+    electionTimeoutMs: reply.electionTimeoutMs,
     roomBytes: reply.roomBytes,
     history: reply.history ?? undefined,
     timeOfDayMs: reply.timeOfDayMs,

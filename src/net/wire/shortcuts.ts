@@ -190,12 +190,14 @@ const APPENDED = {
   roomBytes: 25,
   timeOfDayMs: 26,
   isWatched: 27,
+  electionTimeoutMs: 28,
 } as const;
 const APPENDED_BITS = bitsOf(APPENDED);
 
 const appendEntriesReply: Shortcut<WireAppendEntriesReply> = {
   write(out, message) {
     if (message.history !== undefined) return false;
+    writeOptional(out, APPENDED.electionTimeoutMs, message.electionTimeoutMs);
     writeFlag(out, APPENDED.isWatched, message.isWatched);
     writeOptional(out, APPENDED.timeOfDayMs, message.timeOfDayMs);
     writeOptional(out, APPENDED.roomBytes, message.roomBytes);
@@ -221,6 +223,7 @@ const appendEntriesReply: Shortcut<WireAppendEntriesReply> = {
       roomBytes: usual.optional(APPENDED.roomBytes),
       timeOfDayMs: usual.optional(APPENDED.timeOfDayMs),
       isWatched: usual.flag(APPENDED.isWatched),
+      electionTimeoutMs: usual.optional(APPENDED.electionTimeoutMs),
       history: null,
     };
   },

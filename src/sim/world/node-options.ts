@@ -12,6 +12,8 @@ const TRANSFER_BYTES_PER_SECOND = 1_000_000;
 /** Some values are larger. */
 const MAX_BATCH_BYTES = 10_000;
 
+const TICK_MS = 50;
+
 const SLOW_UPGRADE_US = 5_000_000;
 
 /** Ids below this are those of frontends. */
@@ -50,11 +52,14 @@ export function nodeOptions(
   // A slow upgrade passes through the release in between, so the cluster version can rise twice.
   const isSlow = upgradeAtUs >= SLOW_UPGRADE_US && upgradeAtUs < NEVER_US;
   const secondUs = isSlow ? upgradedUs / 2 : upgradedUs;
+  // In a third of the seeds, the members with the ids 0, 3 and 6 have a longer election timeout.
+  const electionTimeoutMinTicks = maxInflight === 1 && id % 3 === 0 ? 5 : 4;
   return {
-    tickMs: 50,
+    tickMs: TICK_MS,
     raftOptions: {
       id,
-      electionTimeoutMinTicks: 4,
+      electionTimeoutMinTicks,
+      electionTimeoutMs: electionTimeoutMinTicks * TICK_MS,
       electionTimeoutMaxTicks: 6,
       heartbeatTicks: 2,
       maxBatchEntries,

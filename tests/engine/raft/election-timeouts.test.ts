@@ -1,0 +1,79 @@
+/** Members with different election timeouts. */
+import { expect, test } from "bun:test";
+import { TestServer } from "./harness.ts";
+import { accepted, appendEntries, logOf, requestVote } from "./raft-values.ts";
+
+const options = { electionTimeoutMs: 1000, maxBatchEntries: 2 };
+
+/** Server 1 with two entries, before it has heard of a leader. */
+function started(): TestServer {
+  return new TestServer({ id: 1, voters: [0, 1, 2, 3, 4], log: logOf(1, 1), term: 1, options });
+}
+
+function following(): TestServer {
+  const server = started();
+  server.answerTo(appendEntries(1, [2, 1], { leaderId: 3 }));
+  return server;
+}
+
+function grants(server: TestServer, rival: number, electionTimeoutMs?: number, lastIndex = 2): boolean {
+  const request = requestVote(2, rival, [lastIndex, 1], { preVote: true });
+  const reply = server.answerTo({ ...request, electionTimeoutMs });
+  return reply.kind === "requestVoteReply" && reply.voteGranted;
+}
+
+test.each([
+  ["a lower id and a longer timeout", false, 0, 5000, 2],
+  ["a higher id and a shorter timeout", true, 2, 500, 2],
+  ["a longer log and a longer timeout", true, 2, 5000, 3],
+  ["a shorter log and a shorter timeout", false, 0, 500, 1],
+  ["a lower id and an earlier release", true, 0, undefined, 2],
+  ["a higher id and an earlier release", false, 2, undefined, 2],
+])(
+  "E16: after a crash, a rival with %s gets the pre-vote: %p",
+  (_, isGranted, rival, timeoutMs, lastIndex) => {
+    const server = following();
+    server.turn((raft) => raft.leaderGone(3, 1));
+    expect(grants(server, rival, timeoutMs, lastIndex)).toBe(isGranted);
+  },
+);
+
+test("E16: a server without a leader overtakes a rival with a longer timeout, and yields if it cannot win", () => {
+  const server = started();
+  expect(grants(server, 0, 5000)).toBe(false);
+  expect(server.takeSent()[0]?.request).toMatchObject({ preVote: true, electionTimeoutMs: 1000 });
+  server.tick(20);
+  expect(grants(server, 0, 5000)).toBe(true);
+});
+
+test("E16: a rival with the same timeout or a longer log is not overtaken", () => {
+  expect(grants(started(), 2, 1000)).toBe(true);
+  expect(grants(started(), 2, 5000, 3)).toBe(true);
+});
+
+test("E9, E16: a rival with a longer timeout does not make a server leave its leader", () => {
+  const server = following();
+  expect(grants(server, 0, 5000)).toBe(false);
+  expect(server.status).toMatchObject({ role: "follower", leaderId: 3 });
+});
+
+test.each([
+  [0, 2],
+  [2, 2],
+  [3, 1],
+])(
+  "E16: if server 2 has the shorter timeout and lacks %d entries, server %d succeeds the leader",
+  (lag, to) => {
+    const leader = new TestServer({ options }).lead();
+    const replicate = (ids: number[]) => {
+      leader.propose("a");
+      leader.persist();
+      for (const { to: id, request } of leader.takeSent())
+        if (ids.includes(id))
+          leader.receive(id, request, { ...accepted(1), electionTimeoutMs: id === 1 ? 5000 : 1000 });
+    };
+    replicate([1, 2]);
+    for (let entry = 0; entry < lag; entry++) replicate([1]);
+    expect(leader.transfer(null)).toEqual({ kind: "accepted", to });
+  },
+);
