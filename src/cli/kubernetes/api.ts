@@ -5,17 +5,29 @@ import { join } from "node:path";
 import { formatAddress } from "../../base/config/peers.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
+import { VERSION } from "../commands/version.ts";
+import { jittered } from "./pacing.ts";
 
 const ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT_MS = 3000;
 const MAX_REASON_LENGTH = 400;
+/** As in client-go, a watch lasts five to ten minutes. */
+const WATCH_MS = 600_000;
+const MAX_RETRY_AFTER_MS = 60_000;
+const USER_AGENT = `raftkv/${VERSION} (${process.platform}/${process.arch})`;
 
 const NOT_FOUND = 404;
 const CONFLICT = 409;
+const TOO_MANY_REQUESTS = 429;
 
-const GROUPS = { configmaps: "api/v1", secrets: "api/v1", statefulsets: "apis/apps/v1" } as const;
+const GROUPS = {
+  configmaps: "api/v1",
+  pods: "api/v1",
+  secrets: "api/v1",
+  statefulsets: "apis/apps/v1",
+} as const;
 
-type Resource = keyof typeof GROUPS;
+export type Resource = keyof typeof GROUPS;
 export type Texts = Readonly<Record<string, string>>;
 
 /** The fields that RaftKV uses. */
@@ -24,8 +36,16 @@ export interface ApiObject {
     readonly name: string;
     readonly resourceVersion?: string;
     readonly annotations?: Texts;
+    readonly labels?: Texts;
+    readonly deletionTimestamp?: string;
   };
   readonly spec?: { readonly replicas?: number };
+  readonly status?: {
+    readonly replicas?: number;
+    readonly readyReplicas?: number;
+    readonly updatedReplicas?: number;
+    readonly updateRevision?: string;
+  };
   readonly type?: string;
   readonly data?: Texts;
 }
@@ -50,6 +70,8 @@ export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess
 export class KubernetesApi {
   readonly #access: ApiAccess;
   #failures = 0;
+  /** From Retry-After. No call is sent earlier. */
+  #retryAtMs = 0;
 
   constructor(access: ApiAccess) {
     this.#access = access;
@@ -70,6 +92,28 @@ export class KubernetesApi {
     return (await this.#call("PUT", resource, object, [NOT_FOUND, CONFLICT])) !== null;
   }
 
+  /** Calls `onChange` when the watch has opened, and whenever the object may have changed. Resolves when the server ends the watch. */
+  async watch(resource: Resource, name: string, stop: AbortSignal, onChange: () => void): Promise<void> {
+    const seconds = Math.round(jittered(WATCH_MS) / 1000);
+    const query = new URLSearchParams({
+      watch: "true",
+      // With this selector, a Role can limit the watch to the name.
+      fieldSelector: `metadata.name=${name}`,
+      // The server answers from its cache, without a call to its store.
+      resourceVersion: "0",
+      timeoutSeconds: String(seconds),
+    });
+    const signal = AbortSignal.any([stop, AbortSignal.timeout(1000 * seconds + this.#access.timeoutMs)]);
+    try {
+      const response = await this.#sendWhenAllowed({ method: "GET", resource, suffix: `?${query}`, signal });
+      if (!response.ok) throw new Error(await response.text());
+      onChange();
+      for await (const _ of response.body ?? []) onChange();
+    } catch (cause) {
+      throw failure("watch", resource, name, cause);
+    }
+  }
+
   /** Resolves to null for a status in `refusals`. */
   async #call(
     method: string,
@@ -79,7 +123,13 @@ export class KubernetesApi {
   ): Promise<ApiObject | null> {
     const { name } = object.metadata;
     try {
-      const response = await this.#send(method, resource, object);
+      const response = await this.#sendWhenAllowed({
+        method,
+        resource,
+        suffix: method === "POST" ? "" : `/${encodeURIComponent(name)}`,
+        signal: AbortSignal.timeout(this.#access.timeoutMs),
+        ...(method !== "GET" && { body: JSON.stringify(object) }),
+      });
       const text = await response.text();
       const isJson = response.headers.get("content-type")?.startsWith("application/json") === true;
       const answer = (isJson ? JSON.parse(text) : {}) as Partial<ApiObject> & Partial<Status>;
@@ -91,38 +141,52 @@ export class KubernetesApi {
       );
     } catch (cause) {
       this.#failures += 1;
-      const what = `cannot ${method === "GET" ? "read" : "write"} ${resource}/${name} in Kubernetes`;
-      throw new RaftKvError("unavailable", `${what}: ${describeError(cause)}`, { cause });
+      throw failure(method === "GET" ? "read" : "write", resource, name, cause);
     }
   }
 
-  async #send(method: string, resource: Resource, object: ApiObject): Promise<Response> {
-    const { host, port, directory, timeoutMs } = this.#access;
-    const signal = AbortSignal.timeout(timeoutMs);
+  /** Obeys Retry-After. It repeats only a throttled call, because that has had no effect. */
+  async #sendWhenAllowed(request: ApiRequest): Promise<Response> {
+    const endMs = performance.now() + this.#access.timeoutMs;
+    while (this.#retryAtMs < endMs) {
+      const waitMs = this.#retryAtMs - performance.now();
+      if (waitMs > 0) await Bun.sleep(waitMs);
+      const response = await this.#send(request);
+      const pauseMs = 1000 * Number(response.headers.get("retry-after"));
+      if (response.ok || !(pauseMs > 0)) return response;
+      this.#retryAtMs = performance.now() + Math.min(pauseMs, MAX_RETRY_AFTER_MS);
+      if (response.status !== TOO_MANY_REQUESTS) return response;
+      await response.body?.cancel();
+    }
+    throw new Error("the API server has asked for a pause with Retry-After");
+  }
+
+  async #send({ method, resource, suffix, body, signal }: ApiRequest): Promise<Response> {
+    const { host, port, directory } = this.#access;
     // The kubelet replaces the token before it expires, so each call reads the files.
     const read = async (name: string): Promise<string> =>
       (await readFile(join(directory, name), "utf8")).trim();
     const [token, namespace, ca] = await Promise.all([read("token"), read("namespace"), read("ca.crt")]);
     const server = formatAddress({ host: await this.#ipAddress(), port });
     const collection = `https://${server}/${GROUPS[resource]}/namespaces/${namespace}/${resource}`;
-    return fetch(
-      method === "POST" ? collection : `${collection}/${encodeURIComponent(object.metadata.name)}`,
-      {
-        method,
-        headers: {
-          host: formatAddress({ host, port }),
-          authorization: `Bearer ${token}`,
-          accept: "application/json",
-          "content-type": "application/json",
-        },
-        // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
-        ...(method !== "GET" && { body: JSON.stringify(object), keepalive: false }),
-        tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
-        proxy: false,
-        redirect: "error",
-        signal,
+    return fetch(collection + suffix, {
+      method,
+      headers: {
+        host: formatAddress({ host, port }),
+        authorization: `Bearer ${token}`,
+        "user-agent": USER_AGENT,
+        accept: "application/json",
+        "content-type": "application/json",
       },
-    );
+      // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
+      ...(body !== undefined && { body, keepalive: false }),
+      tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
+      proxy: false,
+      redirect: "error",
+      // A quiet watch outlasts the idle timeout of fetch.
+      timeout: false,
+      signal,
+    });
   }
 
   /** The kubelet gives an IP address, but some providers replace it by a name. A lookup by fetch could block the threads that sync the log. */
@@ -134,6 +198,23 @@ export class KubernetesApi {
     if (address === undefined) throw new Error(`${host} has no address`);
     return address;
   }
+}
+
+function failure(verb: string, resource: Resource, name: string, cause: unknown): RaftKvError {
+  return new RaftKvError(
+    "unavailable",
+    `cannot ${verb} ${resource}/${name} in Kubernetes: ${describeError(cause)}`,
+    { cause },
+  );
+}
+
+interface ApiRequest {
+  readonly method: string;
+  readonly resource: Resource;
+  /** Follows the URL of the collection. */
+  readonly suffix: string;
+  readonly body?: string;
+  readonly signal: AbortSignal;
 }
 
 /** The answer to a call that has failed. */

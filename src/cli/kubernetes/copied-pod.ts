@@ -10,7 +10,7 @@ export function refuseCopiedPod(): void {
   throw new RaftKvError(
     "failedPrecondition",
     `this pod is a copy from the namespace ${original}, whose cluster and archive it leaves alone. To make the copies a cluster of their own, ` +
-      `delete the copied StatefulSets, Jobs, certificates and Helm release Secrets with kubectl, keep the volumes, and install the chart in ${own} ` +
+      `delete the copied StatefulSets, Deployments, Jobs, certificates and Helm release Secrets with kubectl, keep the volumes, and install the chart in ${own} ` +
       'with an archive of its own. Do not upgrade or uninstall the copied release, which names the objects of the original. "A restored namespace" in the manual has the commands',
   );
 }

@@ -1,30 +1,46 @@
 /** The platform of --stateful-set: the StatefulSet has the wanted size and the order, and the ConfigMap NAME-cluster is the record. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
+import type { ClusterRecord, Platform, PlatformView } from "../../server/lifecycle/model/platform.ts";
 import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
 import { refuseCopiedPod } from "./copied-pod.ts";
+import { StuckRollout } from "./stuck-rollout.ts";
+import { WatchedReader } from "./watched-reader.ts";
 
 /** Throws RaftKvError outside a pod, and in a copied one. */
 export function statefulSetPlatform(name: string, access: ApiAccess = podAccess()): Platform {
   refuseCopiedPod();
   const api = new KubernetesApi(access);
   const recordName = `${name}-cluster`;
+  const rollout = new StuckRollout(api);
+  const reader = new WatchedReader(
+    api,
+    [
+      ["statefulsets", name],
+      ["configmaps", recordName],
+    ],
+    readView,
+  );
+
+  async function readView(): Promise<PlatformView> {
+    const set = await api.get("statefulsets", name);
+    const wantedSize = set?.spec?.replicas;
+    if (set === null || wantedSize === undefined)
+      throw new RaftKvError("unavailable", `the namespace of this pod has no StatefulSet ${name}`);
+    const outdated = await rollout.outdatedPods(set);
+    const record = await api.get("configmaps", recordName);
+    const { annotations = {} } = set.metadata;
+    const archive = annotations["raftkv/archive"];
+    return {
+      wantedSize,
+      record: record && recordOf(record),
+      order: annotations["raftkv/recover"] ?? "",
+      outdated,
+      ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
+    };
+  }
+
   return {
-    async read() {
-      const set = await api.get("statefulsets", name);
-      const wantedSize = set?.spec?.replicas;
-      if (set === null || wantedSize === undefined)
-        throw new RaftKvError("unavailable", `the namespace of this pod has no StatefulSet ${name}`);
-      const record = await api.get("configmaps", recordName);
-      const { annotations = {} } = set.metadata;
-      const archive = annotations["raftkv/archive"];
-      return {
-        wantedSize,
-        record: record && recordOf(record),
-        order: annotations["raftkv/recover"] ?? "",
-        ...(archive !== undefined && { archive: archive.split("\n").filter(Boolean) }),
-      };
-    },
+    read: (poll) => (poll === undefined ? reader.read() : reader.poll(poll.maxAgeMs)),
 
     swap(former, { clusterId, replaced, refused, grownAt }) {
       const data = {
@@ -35,8 +51,11 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
       };
       // The record has no owner and no label, so that neither an uninstall nor pruning deletes it.
       const metadata = { name: recordName };
-      if (former === null) return api.create("configmaps", { metadata, data });
-      return api.replace("configmaps", { metadata: { ...metadata, resourceVersion: former.version }, data });
+      const write =
+        former === null
+          ? api.create("configmaps", { metadata, data })
+          : api.replace("configmaps", { metadata: { ...metadata, resourceVersion: former.version }, data });
+      return write.finally(() => reader.invalidate());
     },
   };
 }

@@ -207,7 +207,7 @@ export class Actions {
     const send = `raftkv snapshot restore ARCHIVE --to ${address} --order ${order} --tls DIRECTORY`;
     throw new RaftKvError(
       "unavailable",
-      `the backup has not arrived yet. The chart sends it: see the log of the container "restore", in the backup pod or in a Job. Without the chart, run "${send}"`,
+      `the backup has not arrived yet. The chart sends it: see the log of the container "restore", in the backup pod or in the restore pod. Without the chart, run "${send}"`,
     );
   }
 

@@ -49,7 +49,7 @@ export function waitingText(
       const others = wanted.filter(({ address }) =>
         peers.some((peer) => peer.address === address && peer.kind !== "empty"),
       );
-      return `a new cluster begins when all wanted members answer without files, and these do not: ${namesOf(others)}. Start them`;
+      return `a new cluster begins when all wanted members answer without files, and these do not: ${namesOf(others)}. ${rolloutText(facts) || "Start them"}`;
     }
     case "noCluster":
       if (view !== null) return `no cluster answers yet. ${wanted[0]?.name} begins it: see its log`;
@@ -126,6 +126,8 @@ function remedyText(advice: Advice, facts: Facts): string {
   const { remedy, order } = advice;
   const intent = automaticOf(facts.intent);
   const view = facts.survey?.view ?? null;
+  const rollout = rolloutText(facts);
+  if (rollout !== "" && (remedy === null || remedy.kind === "force")) return rollout;
   switch (remedy?.kind) {
     case undefined:
       return silenceText(advice);
@@ -157,6 +159,18 @@ function remedyText(advice: Advice, facts: Facts): string {
     case "empty":
       return allLostText(intent, view, remedy);
   }
+}
+
+/** Returns "" unless pods with earlier settings are silent, while this member shows that the new settings work. */
+function rolloutText({ intent, survey }: Facts): string {
+  const { self } = automaticOf(intent);
+  const { view, wanted, peers } = survey ?? NOBODY_ASKED;
+  const outdated = view?.outdated ?? [];
+  const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
+  const stuck = wanted.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
+  if (stuck.length === 0 || outdated.includes(self.name)) return "";
+  const command = kubectl(self, `delete pod ${stuck.map(({ name }) => name).join(" ")}`);
+  return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
 }
 
 function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {

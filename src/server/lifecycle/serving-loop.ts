@@ -39,6 +39,9 @@ import { saveMark } from "./steps/marking.ts";
 const POLL_MS = 1000;
 const LEADER_SURVEY_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
+/** A watch can die unnoticed. The leader must still see a smaller size within the 20 s for which the leaving members stay. */
+const LEADER_VIEW_MS = 10_000;
+const FOLLOWER_VIEW_MS = 60_000;
 
 export class ServingLoop implements MemberSupervision {
   readonly #server: ServerProcess;
@@ -125,7 +128,7 @@ export class ServingLoop implements MemberSupervision {
     const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
     const wanted =
       hasPlatform || searches || (asksPeers && looksFurther)
-        ? await this.#observer.askWanted()
+        ? await this.#observer.askWanted({ maxAgeMs: maxViewAgeMs(own) })
         : NOBODY_ASKED;
     if (!asksPeers) return { ...NOBODY_ASKED, ...wanted };
     this.#surveyAtMs = clock.nowMs() + LEADER_SURVEY_MS;
@@ -234,4 +237,10 @@ export class ServingLoop implements MemberSupervision {
       damagedValues: this.#node.health.damagedValues,
     });
   }
+}
+
+/** A member without a leader may carry out an order, so it needs the present view. */
+function maxViewAgeMs(own: Holder): number {
+  if (own.leaderId === null) return 0;
+  return isLeading(own) ? LEADER_VIEW_MS : FOLLOWER_VIEW_MS;
 }

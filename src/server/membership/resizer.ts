@@ -13,7 +13,7 @@ import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type Want
 import { readInTime } from "../lifecycle/facts/observer.ts";
 import type { Mark, OwnFiles, Survey } from "../lifecycle/model/facts.ts";
 
-/** Each round calls the platform. */
+/** Each round polls the platform. */
 const PLATFORM_POLL_MS = 2000;
 /** While the member joins or leaves. */
 const BUSY_POLL_MS = 500;

@@ -5,11 +5,52 @@ import { temporaryDirectory } from "../temporary-directory.ts";
 
 const PATH = /^\/(?:api\/v1(?!.*statefulsets)|apis\/apps\/v1)\/namespaces\/storage\/(\w+)\/?(.*)$/;
 
+class WatchedObjects extends Map<string, ApiObject> {
+  /** The key of each open watch. */
+  readonly #watches = new Map<ReadableStreamDefaultController<string>, string>();
+
+  override set(key: string, object: ApiObject): this {
+    this.#notify(key, "MODIFIED");
+    return super.set(key, object);
+  }
+
+  override delete(key: string): boolean {
+    this.#notify(key, "DELETED");
+    return super.delete(key);
+  }
+
+  watch(key: string): ReadableStream<string> {
+    let own: ReadableStreamDefaultController<string>;
+    return new ReadableStream({
+      start: (stream) => {
+        own = stream;
+        this.#watches.set(stream, key);
+        stream.enqueue("\n");
+      },
+      cancel: () => void this.#watches.delete(own),
+    });
+  }
+
+  endWatches(): void {
+    for (const stream of this.#watches.keys()) stream.close();
+    this.#watches.clear();
+  }
+
+  #notify(key: string, type: string): void {
+    for (const [stream, watched] of this.#watches)
+      if (watched === key) stream.enqueue(`${JSON.stringify({ type })}\n`);
+  }
+}
+
 export interface MockApi extends AsyncDisposable {
   readonly access: ApiAccess;
   /** By "RESOURCE/NAME". */
-  readonly objects: Map<string, ApiObject>;
+  readonly objects: WatchedObjects;
   token: string;
+  /** Those that are no watches. */
+  readonly calls: Headers[];
+  allowsWatches: boolean;
+  watchCalls: number;
   /** Can replace the answer to a call that has taken effect. */
   deliver: (response: Response) => Response | Promise<Response>;
 }
@@ -25,12 +66,19 @@ export async function mockApi(
   let version = 0;
 
   async function answer(request: Request): Promise<Response> {
-    const [, resource, nameInPath] = PATH.exec(new URL(request.url).pathname) ?? [];
+    const { pathname, searchParams } = new URL(request.url);
+    const [, resource, nameInPath] = PATH.exec(pathname) ?? [];
     const sent = request.method === "GET" ? null : ((await request.json()) as ApiObject);
     const name = (request.method === "POST" ? sent?.metadata.name : nameInPath) ?? "";
     const refusal = (status: number, message: string): Response =>
       Response.json({ message, details: { name } }, { status });
     if (request.headers.get("authorization") !== `Bearer ${api.token}`) return refusal(401, "Unauthorized");
+    if (searchParams.has("watch")) {
+      api.watchCalls += 1;
+      const key = `${resource}/${searchParams.get("fieldSelector")?.replace("metadata.name=", "")}`;
+      return api.allowsWatches ? new Response(api.objects.watch(key)) : refusal(403, "forbidden");
+    }
+    api.calls.push(request.headers);
     const stored = api.objects.get(`${resource}/${name}`);
     if (stored === undefined && request.method !== "POST") return refusal(404, "not found");
     if (sent === null) return Response.json(stored);
@@ -43,12 +91,16 @@ export async function mockApi(
   const server = Bun.serve({
     hostname: host,
     port: 0,
+    idleTimeout: 0,
     tls: await createCertificate(ca, { name: "api", hosts: [certifiedHost], days: 1 }),
     fetch: async (request): Promise<Response> => api.deliver(await answer(request)),
   });
   const api: MockApi = {
     access: { host, port: server.port ?? 0, directory: directory.path, timeoutMs: 60_000 },
-    objects: new Map([["statefulsets/kv", { metadata: { name: "kv" }, spec: { replicas: 3 } }]]),
+    objects: new WatchedObjects().set("statefulsets/kv", { metadata: { name: "kv" }, spec: { replicas: 3 } }),
+    calls: [],
+    allowsWatches: true,
+    watchCalls: 0,
     token: "first",
     deliver: (response) => response,
     async [Symbol.asyncDispose]() {

@@ -31,7 +31,7 @@ longTest("simultaneous runs agree on one CA, and a later one changes nothing", a
   expectComplete(api.objects);
   const before = new Map(api.objects);
   await run(api.access);
-  expect(api.objects).toEqual(before);
+  expect(new Map(api.objects)).toEqual(before);
 });
 
 longTest.each(["kv", "kv-ca", "kv-tls"])(

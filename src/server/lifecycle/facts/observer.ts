@@ -23,7 +23,7 @@ import {
 } from "../model/facts.ts";
 import { parseOrder } from "../model/order.ts";
 import { isInUse, ownPresence } from "../model/own-presence.ts";
-import { type Platform, type PlatformView, peersBetween } from "../model/platform.ts";
+import { type Platform, type PlatformView, type Poll, peersBetween } from "../model/platform.ts";
 import type { Step } from "../model/step.ts";
 import { confirmLeader } from "../steps/joining.ts";
 import type { Callers } from "./callers.ts";
@@ -32,6 +32,7 @@ import { type SurveyQuery, type Surveyor, takeSurvey } from "./survey.ts";
 const ANSWER_TIMEOUT_MS = 2000;
 /** A member with files starts and stops without its platform, so it waits only so long for it. */
 const PLATFORM_MS = 3000;
+const FRESH: Poll = { maxAgeMs: 0 };
 
 export interface Decision {
   readonly step: Step;
@@ -90,12 +91,12 @@ export class Observer {
   }
 
   /** Reads the platform, or looks the founders up. */
-  async askWanted(): Promise<Wanted> {
+  async askWanted(poll: Poll = FRESH): Promise<Wanted> {
     const { intent } = this.#options;
     if (intent.kind === "manual") return NOBODY_ASKED;
     try {
       if (intent.platform === null) return { view: null, wanted: await intent.peers.founders(), failure: "" };
-      const view = await readInTime(intent.platform, this.#clock);
+      const view = await readInTime(intent.platform, this.#clock, poll);
       return { view, wanted: peersBetween(intent.peers, 0, view.wantedSize), failure: "" };
     } catch (error) {
       return { view: null, wanted: [], failure: expectedError(error).message };
@@ -184,10 +185,10 @@ export class Observer {
 }
 
 /** Rejects with RaftKvError "unavailable". */
-export function readInTime(platform: Platform, clock: Clock): Promise<PlatformView> {
+export function readInTime(platform: Platform, clock: Clock, poll?: Poll): Promise<PlatformView> {
   const late = Promise.withResolvers<never>();
   const timer = clock.setTimer(PLATFORM_MS, () =>
     late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_MS} ms`)),
   );
-  return Promise.race([platform.read(), late.promise]).finally(() => timer.cancel());
+  return Promise.race([platform.read(poll), late.promise]).finally(() => timer.cancel());
 }

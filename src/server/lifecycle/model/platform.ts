@@ -45,12 +45,20 @@ export interface PlatformView {
   readonly order: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
   readonly archive?: readonly string[];
+  /** The names of the members that keep earlier settings, because a rollout waits for a ready member. */
+  readonly outdated?: readonly string[];
+}
+
+/** A read that its caller repeats. After a failure, the platform may reject it for some seconds without a call. */
+export interface Poll {
+  /** For so long the platform may repeat its last answer, if it watches for changes and has seen none. */
+  readonly maxAgeMs: number;
 }
 
 /** Both calls end within a few seconds, and reject with RaftKvError "unavailable". A swap that rejects may have taken effect. */
 export interface Platform {
-  /** Never answers from a cache. */
-  read(): Promise<PlatformView>;
+  /** Answers from a cache only as far as `poll` allows. */
+  read(poll?: Poll): Promise<PlatformView>;
   /** Resolves to false if the record is no longer `former`. */
   swap(former: ClusterRecord | null, next: Omit<ClusterRecord, "version">): Promise<boolean>;
 }

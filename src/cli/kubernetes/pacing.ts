@@ -1,0 +1,31 @@
+import { type Backoff, backoffMs } from "../../base/backoff.ts";
+
+/** Returns between half of `ms` and all of it, so that the pods of a cluster do not call together. */
+export function jittered(ms: number): number {
+  return (ms * (1 + Math.random())) / 2;
+}
+
+/** Spaces the attempts of a call that keeps failing. */
+export class Pacing {
+  readonly #backoff: Backoff;
+  #failures = 0;
+  #nextAtMs = 0;
+
+  constructor(backoff: Backoff) {
+    this.#backoff = backoff;
+  }
+
+  get isDue(): boolean {
+    return performance.now() >= this.#nextAtMs;
+  }
+
+  failed(): void {
+    this.#failures += 1;
+    this.#nextAtMs = performance.now() + jittered(backoffMs(this.#backoff, this.#failures));
+  }
+
+  succeeded(): void {
+    this.#failures = 0;
+    this.#nextAtMs = 0;
+  }
+}

@@ -1,0 +1,39 @@
+/** A rollout replaces the next pod only when the last one is ready, and a member is not ready without a majority. */
+import { nullIfExpected } from "../../base/errors.ts";
+import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
+import type { ApiObject, KubernetesApi } from "./api.ts";
+
+const REREAD_MS = 10_000;
+
+export class StuckRollout {
+  readonly #api: KubernetesApi;
+  #last: { readonly version: string; readonly atMs: number; readonly pods: readonly string[] } | null = null;
+
+  constructor(api: KubernetesApi) {
+    this.#api = api;
+  }
+
+  /** Resolves to the pods with an earlier template, if no pod is ready. They only serve as advice, so a failed read leaves its pod out. */
+  async outdatedPods({ metadata, spec, status = {} }: ApiObject): Promise<readonly string[]> {
+    const { replicas = 0, readyReplicas = 0, updatedReplicas = 0, updateRevision } = status;
+    if (readyReplicas > 0 || updatedReplicas >= replicas) return [];
+    const { name, resourceVersion: version = "" } = metadata;
+    const atMs = performance.now();
+    if (this.#last?.version === version && atMs < this.#last.atMs + REREAD_MS) return this.#last.pods;
+    const length = Math.min(spec?.replicas ?? 0, MAX_MEMBERS);
+    const found = await Promise.all(
+      Array.from({ length }, (_, ordinal) =>
+        this.#api.get("pods", `${name}-${ordinal}`).catch(nullIfExpected),
+      ),
+    );
+    const pods = found
+      .flatMap((pod) => pod?.metadata ?? [])
+      .filter(
+        ({ labels, deletionTimestamp }) =>
+          !deletionTimestamp && labels?.["controller-revision-hash"] !== updateRevision,
+      )
+      .map((pod) => pod.name);
+    this.#last = { version, atMs, pods };
+    return pods;
+  }
+}

@@ -1,0 +1,94 @@
+/**
+ * Spares the API server the polls of objects that have not changed.
+ *
+ * Watches only signal a change. Each value comes from a read, so a watch that lags or repeats events never brings an older state back.
+ * While a watch is not open, as under the Role of release 0.5, each poll reads.
+ */
+import type { Backoff } from "../../base/backoff.ts";
+import { nullIfExpected } from "../../base/errors.ts";
+import type { KubernetesApi, Resource } from "./api.ts";
+import { Pacing } from "./pacing.ts";
+
+/** A leader must see a smaller size within the 20 s for which the leaving members stay. */
+const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
+const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
+/** A watch that ends sooner counts as a failure. */
+const HEALTHY_WATCH_MS = 30_000;
+
+export class WatchedReader<T> {
+  readonly #read: () => Promise<T>;
+  readonly #watches: readonly ObjectWatch[];
+  readonly #pacing = new Pacing(READ_BACKOFF);
+  /** The read that has begun last; null: something may have changed since it began. */
+  #latest: { readonly value: Promise<T>; readonly atMs: number } | null = null;
+  #failure: unknown = null;
+
+  /** The result of `read` may depend only on `objects`. */
+  constructor(api: KubernetesApi, objects: readonly (readonly [Resource, string])[], read: () => Promise<T>) {
+    this.#read = read;
+    this.#watches = objects.map(
+      ([resource, name]) => new ObjectWatch(api, resource, name, () => this.invalidate()),
+    );
+  }
+
+  async read(): Promise<T> {
+    this.#latest = { value: this.#read(), atMs: performance.now() };
+    try {
+      const value = await this.#latest.value;
+      this.#pacing.succeeded();
+      return value;
+    } catch (error) {
+      this.#failure = error;
+      this.#pacing.failed();
+      this.invalidate();
+      // The connections of the watches may be dead, too.
+      for (const watch of this.#watches) watch.close();
+      throw error;
+    }
+  }
+
+  /** Like `read`, but repeats an unchanged value for `maxAgeMs`, and a failure during its backoff. */
+  async poll(maxAgeMs: number): Promise<T> {
+    if (!this.#pacing.isDue) throw this.#failure;
+    const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#latest : null;
+    if (latest !== null && performance.now() - latest.atMs < maxAgeMs) return latest.value;
+    const value = await this.read();
+    if (maxAgeMs > 0) for (const watch of this.#watches) void watch.run();
+    return value;
+  }
+
+  invalidate(): void {
+    this.#latest = null;
+  }
+}
+
+class ObjectWatch {
+  isOpen = false;
+  readonly #watch: (signal: AbortSignal) => Promise<void>;
+  readonly #pacing = new Pacing(WATCH_BACKOFF);
+  #running: AbortController | null = null;
+
+  constructor(api: KubernetesApi, resource: Resource, name: string, onChange: () => void) {
+    this.#watch = (signal) =>
+      api.watch(resource, name, signal, () => {
+        this.isOpen = true;
+        onChange();
+      });
+  }
+
+  /** Does nothing while the watch runs or backs off. */
+  async run(): Promise<void> {
+    if (this.#running !== null || !this.#pacing.isDue) return;
+    this.#running = new AbortController();
+    const startMs = performance.now();
+    await this.#watch(this.#running.signal).catch(nullIfExpected);
+    this.isOpen = false;
+    this.#running = null;
+    if (performance.now() - startMs < HEALTHY_WATCH_MS) this.#pacing.failed();
+    else this.#pacing.succeeded();
+  }
+
+  close(): void {
+    this.#running?.abort();
+  }
+}

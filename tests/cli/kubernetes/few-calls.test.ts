@@ -1,0 +1,110 @@
+/** Members follow the conventions of Kubernetes for clients. */
+import { expect, test } from "bun:test";
+import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
+import type { Platform, Poll } from "../../../src/server/lifecycle/model/platform.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
+import { type MockApi, mockApi } from "./mock-api.ts";
+
+const IDLE: Poll = { maxAgeMs: Infinity };
+const POLLS = 20;
+
+function scale(api: MockApi, replicas: number): void {
+  api.objects.set("statefulsets/kv", { metadata: { name: "kv" }, spec: { replicas } });
+}
+
+async function untilQuiet(api: MockApi, platform: Platform): Promise<void> {
+  await waitFor("a poll makes no call", async () => {
+    const before = api.calls.length;
+    await platform.read(IDLE);
+    return api.calls.length === before;
+  });
+}
+
+function throttleOnce(api: MockApi, status: number, seconds: number): void {
+  api.deliver = () => {
+    api.deliver = (response) => response;
+    return new Response("", { status, headers: { "retry-after": String(seconds) } });
+  };
+}
+
+longTest("idle polls make no calls, and see changes of both objects", async () => {
+  await using api = await mockApi();
+  const platform = statefulSetPlatform("kv", api.access);
+  await untilQuiet(api, platform);
+  scale(api, 5);
+  await waitFor("the size is seen", async () => (await platform.read(IDLE)).wantedSize === 5);
+  await platform.swap(null, { clusterId: "a", replaced: [] });
+  expect((await platform.read(IDLE)).record?.clusterId).toBe("a");
+  await untilQuiet(api, platform);
+  api.objects.delete("configmaps/kv-cluster");
+  await waitFor("the deletion is seen", async () => (await platform.read(IDLE)).record === null);
+});
+
+longTest.each([[undefined], [{ maxAgeMs: 0 }], [{ maxAgeMs: 1 }]])(
+  "M9 a read with %j does not rely on a silent watch",
+  async (poll) => {
+    await using api = await mockApi();
+    const platform = statefulSetPlatform("kv", api.access);
+    await untilQuiet(api, platform);
+    Object.assign(api.objects.get("statefulsets/kv") ?? {}, { spec: { replicas: 5 } });
+    await Bun.sleep(5);
+    expect((await platform.read(poll)).wantedSize).toBe(5);
+  },
+);
+
+longTest("a watch that ends misses no change, and opens again with the new token", async () => {
+  await using api = await mockApi();
+  const platform = statefulSetPlatform("kv", api.access);
+  await untilQuiet(api, platform);
+  api.token = "second";
+  await Bun.write(`${api.access.directory}/token`, "second");
+  api.objects.endWatches();
+  scale(api, 5);
+  await waitFor("the size is seen", async () => (await platform.read(IDLE)).wantedSize === 5);
+  await untilQuiet(api, platform);
+});
+
+longTest("under a Role without watches, each poll reads, and the watches back off", async () => {
+  await using api = await mockApi();
+  api.allowsWatches = false;
+  const platform = statefulSetPlatform("kv", api.access);
+  for (let size = 0; size < POLLS; size++) {
+    scale(api, size);
+    expect((await platform.read(IDLE)).wantedSize).toBe(size);
+  }
+  expect(api.watchCalls).toBeLessThan(POLLS);
+});
+
+longTest("failing polls back off, and end when the server is back", async () => {
+  await using api = await mockApi();
+  api.deliver = () => new Response("", { status: 500 });
+  const platform = statefulSetPlatform("kv", api.access);
+  for (let poll = 0; poll < POLLS; poll++) await expect(platform.read(IDLE)).rejects.toThrow("500");
+  expect(api.calls.length).toBeLessThan(POLLS / 2);
+  api.deliver = (response) => response;
+  await untilQuiet(api, platform);
+});
+
+longTest("a throttled call is repeated after Retry-After", async () => {
+  await using api = await mockApi();
+  throttleOnce(api, 429, 1);
+  const startMs = performance.now();
+  await statefulSetPlatform("kv", api.access).read();
+  expect(performance.now() - startMs).toBeGreaterThan(990);
+});
+
+test.each([429, 503])("no call is sent during a long Retry-After of status %d", async (status) => {
+  await using api = await mockApi();
+  throttleOnce(api, status, 60);
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 20_000 });
+  await expect(platform.read()).rejects.toThrow();
+  await expect(platform.read()).rejects.toThrow("Retry-After");
+  expect(api.calls).toHaveLength(1);
+});
+
+test("a call names the program", async () => {
+  await using api = await mockApi();
+  await statefulSetPlatform("kv", api.access).read();
+  expect(api.calls[0]?.get("user-agent")).toStartWith("raftkv/");
+});
