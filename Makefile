@@ -243,6 +243,7 @@ $(CHART): FORCE
 	@mkdir -p $(@D) $(BUILD)-chart && cp -R src/release/chart $(BUILD)-chart/raftkv
 	@sed -e 's|^  registry: ""|  registry: "$(REGISTRY)"|' -e 's|^  repository: raftkv|  repository: $(IMAGE:$(REGISTRY)/%=%)|' \
 		src/release/chart/values.yaml >$(BUILD)-chart/raftkv/values.yaml
+	@echo 'annotations: { raftkv/default-registry: "$(REGISTRY)" }' >>$(BUILD)-chart/raftkv/Chart.yaml
 	$(PACK) $@ -C $(BUILD)-chart raftkv
 	@rm -r $(BUILD)-chart
 

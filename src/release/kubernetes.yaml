@@ -46,8 +46,13 @@ metadata:
   labels:
     app.kubernetes.io/name: raftkv
 rules:
-  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [raftkv], verbs: [get] }
-  - { apiGroups: [""], resources: [configmaps], resourceNames: [raftkv-cluster], verbs: [get, update] }
+  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [raftkv], verbs: [get, watch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [raftkv-cluster], verbs: [get, watch, update] }
+  # Members name the pods that block a rollout.
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: [raftkv-0, raftkv-1, raftkv-2, raftkv-3, raftkv-4, raftkv-5, raftkv-6]
+    verbs: [get]
   # A Role cannot limit this verb to a name.
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
 ---
@@ -190,7 +195,9 @@ spec:
         - name: tls
           secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
@@ -254,7 +261,9 @@ spec:
         - name: tls
           secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: archive
       spec:
         accessModes: [ReadWriteOnce]

@@ -7,7 +7,7 @@ import manifest from "../../package.json";
 import { readFlags } from "../../src/cli/etcd/flags.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
-import { CHART, find, parse, render, renderUpgrade, ROOT, type Manifest } from "./rendering.ts";
+import { CHART, find, parse, render, renderUpgrade, ROOT, storedSpec, type Manifest } from "./rendering.ts";
 
 const VERSION = manifest.version;
 const PLAIN = "auth.client.secureTransport=false";
@@ -23,9 +23,9 @@ const argsOf = ({ spec }: Manifest, container: number = 0): string[] =>
 const jobNameWith = async (values: string): Promise<string> =>
   find(await render(values), "Job", "raftkv-secrets").metadata.name;
 
-const immutableFields = ({ spec }: Manifest): unknown[] =>
+const immutableFields = (object: Manifest): unknown[] =>
   ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map(
-    (key) => spec[key],
+    (key) => storedSpec(object)[key],
   );
 
 /** Resolves to the members' StatefulSet after an upgrade of what `before` has installed. */
@@ -74,6 +74,8 @@ longTest.each([
 longTest.each([
   ["replicas=3", "replicas"],
   ["replicaCount=-1", "replicaCount"],
+  ["podSecurityContext.runAsUsr=1", "runAsUsr"],
+  ["tls.caSecret=ca", "needs tls.existingSecret"],
   ["recover=restore", "recover"],
   ["auth.rbac.password=x", "password"],
   [`fullnameOverride=${"a".repeat(46)}`, "at most 45"],
@@ -124,7 +126,11 @@ longTest.each([
 
 longTest("each container that calls the members can tell that it is a copy", async () => {
   const all = await render(`${FOLLOW},recover=a:restore`);
-  const pods = [find(all), find(all, "StatefulSet", "raftkv-backup"), find(all, "Job", "raftkv-follow")];
+  const pods = [
+    find(all),
+    find(all, "StatefulSet", "raftkv-backup"),
+    find(all, "Deployment", "raftkv-follow"),
+  ];
   for (const container of pods.flatMap(({ spec }) => spec.template.spec.containers))
     expect(JSON.stringify(container)).toMatch(
       /RAFTKV_CHART_NAMESPACE","value":"storage".*RAFTKV_POD_NAMESPACE/,
@@ -142,9 +148,9 @@ longTest.each(["none", "a", "a@1"])(
     const earlier = ["existingClaim=old", "source=old", "at=5", "fromCluster=b"]
       .map((each) => `restore.${key}.${each}`)
       .join();
-    expect(argsOf(find(await render(`${earlier},recover=${key}:restore`), "Job", "raftkv-restore"))).toEqual(
-      expect.arrayContaining(["/mnt/old", "--at=5", "--from-cluster=b"]),
-    );
+    expect(
+      argsOf(find(await render(`${earlier},recover=${key}:restore`), "Deployment", "raftkv-restore")),
+    ).toEqual(expect.arrayContaining(["/mnt/old", "--at=5", "--from-cluster=b"]));
     expect(await render(`${earlier},recover=a@2:restore`)).toEqual(await render("recover=a@2:restore"));
   },
 );
@@ -154,7 +160,7 @@ longTest.each([
   ["source=s3://b/p", "s3://b/p"],
 ])("the backup does not depend on a restore with %s", async (value, source) => {
   const all = await render(`recover=none:restore,restore.none.${value}`);
-  expect(argsOf(find(all, "Job", "raftkv-restore"))[0]).toBe(source);
+  expect(argsOf(find(all, "Deployment", "raftkv-restore"))[0]).toBe(source);
   expect(find(all, "StatefulSet", "raftkv-backup")).toEqual(
     find(await render(""), "StatefulSet", "raftkv-backup"),
   );
@@ -192,12 +198,17 @@ longTest("a Job gets another name exactly when its spec changes", async () => {
   const name = await jobNameWith("");
   expect(await jobNameWith("replicaCount=5")).toBe(name);
   expect(await jobNameWith("image.tag=next")).not.toBe(name);
+  expect(await jobNameWith("podLabels.a=b")).not.toBe(name);
+  expect(await jobNameWith("podAnnotations.a=b")).not.toBe(name);
 });
 
 longTest.each([
   ["", 7, "image.tag=next", 7],
   ["replicaCount=1", 3, "replicaCount=1", 3],
-  ["", 0, "", 0],
+  ["", 0, "replicaCount=3", 3],
+  ["replicaCount=5", 0, "replicaCount=5", 5],
+  ["replicaCount=0", 0, "replicaCount=0", 0],
+  ["persistence.size=1536Mi", 3, "persistence.size=1.5Gi", 3],
   [PLAIN, 3, `${PLAIN},recover=a:restore`, 3],
   [`${PLAIN},${FOLLOW},follow.passwordSecret=etcd`, 3, PLAIN, 3],
   ["", 1, "", 3],
@@ -220,6 +231,9 @@ longTest.each([
   ["", 3, "replicaCount=1", "does not shrink below 3"],
   ["", 3, "replicaCount=1,recover=none:restore", "does not shrink below 3"],
   ["replicaCount=7", 0, "replicaCount=3", "set replicaCount=7 first"],
+  ["", 3, "persistence.size=9Gi", "Larger volumes"],
+  ["", 3, "persistence.enabled=false", "Larger volumes"],
+  ["", 3, "backup.persistence.storageClass=fast", "StatefulSet raftkv-backup"],
   ["fromManifests=true", 3, "", "adopt.yaml"],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=b", "would not change the cluster"],
 ])(

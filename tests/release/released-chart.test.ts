@@ -3,7 +3,7 @@ import { $ } from "bun";
 import { expect } from "bun:test";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
-import { find, render, renderUpgrade, ROOT, type Manifest } from "./rendering.ts";
+import { find, render, renderUpgrade, ROOT, storedSpec, type Manifest } from "./rendering.ts";
 
 const RELEASED_CHART = "95f98a20:src/release/chart";
 const ALL_VALUES = `${import.meta.dir}/released-values.yaml`;
@@ -35,10 +35,14 @@ function pathsOf({ properties = {} }: Schema): readonly string[] {
   );
 }
 
+function repositoryOf(all: readonly Manifest[]): string {
+  return /"image":"([^"]+):/.exec(JSON.stringify(find(all)))?.[1] ?? "";
+}
+
 function immutableFields(all: readonly Manifest[]): ReadonlyMap<string, object> {
   return new Map(
     all.map((each) => {
-      const fields = Object.entries({ ...each, ...each.spec }).filter(([key]) =>
+      const fields = Object.entries({ ...each, ...storedSpec(each) }).filter(([key]) =>
         IMMUTABLE[each.kind]?.includes(key),
       );
       return [`${each.kind}/${each.metadata.name}`, Object.fromEntries(fields)];
@@ -61,6 +65,9 @@ longTest.each([
   ["no", "recover=a@2:force:raftkv-2:raftkv-0+raftkv-1,podAntiAffinityPreset=hard"],
   ["no", "recover=a:empty,backup.archive=s3://b/p,backup.persistence.enabled=false"],
   ["no", "recover=a:restore,restore.a.at=2026-01-01T00:00:00Z"],
+  ["no", "global.storageClass=fast,global.imageRegistry=mirror.example.com,global.imagePullSecrets={a}"],
+  ["no", "global.storageClass.name=fast,global.imageRegistry.url=a,global.imagePullSecrets.a=b,global.c=1"],
+  ["no", "podSecurityContext.enabled=true,podSecurityContext.unknown=1,enabled=false"],
   ["default", ""],
   ["adopting", ""],
   ["all", ""],
@@ -81,6 +88,7 @@ longTest.each([
     const upgraded = await renderUpgrade(installed, replicas, values, ...flags);
 
     expect(find(upgraded).spec["replicas"]).toBe(replicas);
+    expect(repositoryOf(upgraded)).toBe(repositoryOf(installed));
     const after = immutableFields(upgraded);
     for (const [name, fields] of immutableFields(installed)) {
       // A Job gets another name when its spec changes.

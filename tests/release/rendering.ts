@@ -40,24 +40,58 @@ export function find(
   return found;
 }
 
-/** Renders a copy of the chart in which `lookup` finds the `installed` objects, scaled to `replicas`. */
+/** The objects of a namespace, by "KIND/NAME". */
+export type Live = Readonly<Record<string, object>>;
+
+export const RECORD: Live = { "ConfigMap/raftkv-cluster": { data: { clusterId: "a" } } };
+
+export const liveOf = (all: readonly Manifest[]): Live =>
+  Object.fromEntries(all.map((each) => [`${each.kind}/${each.metadata.name}`, each]));
+
+/** Renders a copy of the chart in which `lookup` finds the `live` objects. */
+export async function renderOver(
+  live: Live,
+  values: string,
+  ...flags: string[]
+): Promise<{ readonly all: readonly Manifest[]; readonly notes: string }> {
+  await using directory = await temporaryDirectory();
+  await cp(CHART, directory.path, { recursive: true });
+  await Bun.write(`${directory.path}/live.json`, JSON.stringify(live));
+  const lookup = /lookup "\S+" "(\w+)" (\S*)\.Release\.Namespace (\([^()]*\)|[$.\w]+)/g;
+  for (const path of new Bun.Glob("templates/*").scanSync({ cwd: directory.path, absolute: true })) {
+    const text = await Bun.file(path).text();
+    await Bun.write(
+      path,
+      text.replaceAll(lookup, 'dig (print "$1/" $3) dict ($2.Files.Get "live.json" | fromJson)'),
+    );
+  }
+  // "helm template" prints no notes, so they become an object.
+  await Bun.write(
+    `${directory.path}/templates/notes.yaml`,
+    '{ kind: Notes, metadata: { name: raftkv }, spec: { text: {{ include "raftkv/templates/NOTES.txt" . | toJson }} } }',
+  );
+  const all = await render(values, directory.path, ...flags);
+  return { all: all.filter(({ kind }) => kind !== "Notes"), notes: String(find(all, "Notes").spec["text"]) };
+}
+
+/** Renders an upgrade of the `installed` objects, which are scaled to `replicas`. */
 export async function renderUpgrade(
   installed: readonly Manifest[],
   replicas: number,
   values: string,
   ...flags: string[]
 ): Promise<readonly Manifest[]> {
-  await using directory = await temporaryDirectory();
-  await cp(CHART, directory.path, { recursive: true });
-  for (const path of new Bun.Glob("templates/*").scanSync({ cwd: directory.path, absolute: true })) {
-    const text = await Bun.file(path).text();
-    await Bun.write(path, text.replaceAll(/lookup "\S+" "(\w+)" \S+/g, "get $$.Values.global.$1"));
-  }
   const set = find(installed);
-  const live = {
-    StatefulSet: { raftkv: { ...set, spec: { ...set.spec, replicas } } },
-    ConfigMap: { "raftkv-cluster": { data: { clusterId: "a" } } },
-    Secret: { raftkv: installed.find(({ kind }) => kind === "Secret") ?? {} },
+  const live = liveOf([...installed, { ...set, spec: { ...set.spec, replicas } }]);
+  return (await renderOver({ ...RECORD, ...live }, values, ...flags)).all;
+}
+
+/** Returns the spec with the type that the API server adds to each claim template. */
+export function storedSpec({ spec }: Manifest): Readonly<Record<string, unknown>> {
+  const claims = spec?.["volumeClaimTemplates"] as readonly object[] | undefined;
+  const type = { apiVersion: "v1", kind: "PersistentVolumeClaim" };
+  return {
+    ...spec,
+    ...(claims && { volumeClaimTemplates: Array.from(claims, (claim) => ({ ...type, ...claim })) }),
   };
-  return await render(values, directory.path, `--set-json=global=${JSON.stringify(live)}`, ...flags);
 }

@@ -1,6 +1,13 @@
 # docs/kubernetes.md explains the chart. Values that Bitnami's chart of etcd has, too, have its names.
 
-# The number of members. An upgrade keeps the size from "kubectl scale" unless this value changes.
+# Shared with a parent chart. A registry under "image", and a class under "persistence", take precedence.
+global: {}
+#  imageRegistry: registry.example.com
+#  imagePullSecrets: [pull]
+#  # Or defaultStorageClass. An existing StatefulSet keeps its class.
+#  storageClass: fast
+
+# The number of members. An upgrade keeps a size above 0 from "kubectl scale" unless this value changes.
 replicaCount: 3
 
 image:
@@ -17,7 +24,7 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# Kubernetes does not let an upgrade change these.
+# Kubernetes does not let an upgrade change these. See "Larger volumes" in the manual.
 persistence:
   # If false, a member loses its data with its pod. When a majority or the only member has, the cluster waits for "recover".
   enabled: true
@@ -50,6 +57,8 @@ auth:
 tls:
   # Has ca.crt, tls.crt and tls.key, for servers and clients, with the name *.NAME-headless.NAMESPACE.svc and those that clients call.
   existingSecret: ""
+  # A Secret with ca.crt, if existingSecret lacks that key, or the issuer of cert-manager gives none.
+  caSecret: ""
   certManager:
     enabled: false
     # If empty, the chart creates a CA. Every server certificate of this issuer has all rights in the cluster.
@@ -78,16 +87,18 @@ extraEnvVarsSecret: ""
 podAntiAffinityPreset: soft
 affinity: {}
 topologySpreadConstraints: []
-podLabels: {}
-podAnnotations: {}
 # A member beyond the wanted size keeps voting until it is removed, so this must be at least 30.
 terminationGracePeriodSeconds: 60
 
 # These apply to all pods.
+podLabels: {}
+podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podSecurityContext:
+  # If false, the image or the platform chooses the user, as OpenShift does. The volumes must be writable for that user.
+  enabled: true
   runAsNonRoot: true
   runAsUser: 10001
   runAsGroup: 10001

@@ -24,6 +24,7 @@ export function podNames(size: number): readonly string[] {
 export class Installation {
   readonly namespace: Namespace;
   readonly image: string;
+  chart = "./chart";
   headlessService = "raftkv-headless";
   /** How clients connect. */
   target: Target = {};
@@ -42,7 +43,7 @@ export class Installation {
       "helm",
       command,
       "raftkv",
-      "./chart",
+      this.chart,
       `--namespace=${this.namespace.name}`,
       `--set=image.repository=${repository},image.tag=${tag}`,
       `--set=resources.limits.memory=${MEMORY_LIMIT},resources.requests.memory=${MEMORY_LIMIT}`,

@@ -8,10 +8,12 @@ import { buildImage, ROOT, run } from "./node.ts";
 import { tryAdoption, tryManifests, tryNewManifests, tryTemplate } from "./parts/manifests.ts";
 import { tryCopying } from "./parts/copying.ts";
 import { tryFollowing } from "./parts/following.ts";
+import { tryMending } from "./parts/mending.ts";
 import { tryOutages } from "./parts/outages.ts";
 import { tryRecovery } from "./parts/recovery.ts";
 import { tryReinstalling } from "./parts/reinstalling.ts";
 import { tryResizing } from "./parts/resizing.ts";
+import { tryValues } from "./parts/values.ts";
 import { Steps, type Result } from "./steps.ts";
 
 interface Part {
@@ -28,6 +30,8 @@ const PARTS: readonly Part[] = [
   { name: "recovery", test: tryRecovery },
   { name: "copying", test: tryCopying },
   { name: "reinstall", test: tryReinstalling },
+  { name: "mending", test: tryMending },
+  { name: "values", test: tryValues },
   { name: "adoption", test: tryAdoption },
   { name: "template", test: tryTemplate },
   { name: "compose", test: tryCompose, policy: "privileged" },

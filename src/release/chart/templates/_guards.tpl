@@ -9,6 +9,9 @@
 {{- if and .Values.tls.existingSecret .Values.tls.certManager.enabled -}}
   {{- fail "tls.existingSecret and tls.certManager.enabled exclude each other" -}}
 {{- end -}}
+{{- if and .Values.tls.caSecret (not .Values.tls.existingSecret) (not (and .Values.tls.certManager.enabled .Values.tls.certManager.issuerRef)) -}}
+  {{- fail "tls.caSecret needs tls.existingSecret, or tls.certManager with an issuerRef" -}}
+{{- end -}}
 {{- if and $rbac.rootPassword $rbac.existingSecret -}}
   {{- fail "auth.rbac.rootPassword and auth.rbac.existingSecret exclude each other" -}}
 {{- end -}}
@@ -29,6 +32,29 @@
   {{- end -}}
   {{- if and (include "raftkv.needsLogin" .) (not .Values.follow.passwordSecret) -}}
     {{- fail "this standby would serve clients without a certificate or a password: set follow.passwordSecret, or auth.rbac.allowNoneAuthentication=true" -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* For an installation that has no StatefulSet yet. */}}
+{{- define "raftkv.checkInstall" -}}
+{{- $name := include "raftkv.name" . -}}
+{{- range include "raftkv.unknownSecurityFields" . | fromJsonArray -}}
+  {{- fail (printf "podSecurityContext.%s is no field of a pod's securityContext" .) -}}
+{{- end -}}
+{{- $cluster := dig "data" "clusterId" "" (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster")) -}}
+{{- if and $cluster (ne $cluster (regexFind "^[^:@]*" .Values.recover)) -}}
+  {{- $mayHaveData := false -}}
+  {{- range include "raftkv.podNames" . | fromJsonArray -}}
+    {{- $holder := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" .) -}}
+    {{- if not $.Values.persistence.enabled }}{{ $holder = lookup "v1" "Pod" $.Release.Namespace . }}{{ end -}}
+    {{- if and $holder (not $holder.metadata.deletionTimestamp) }}{{ $mayHaveData = true }}{{ end -}}
+  {{- end -}}
+  {{- if not $mayHaveData -}}
+    {{- fail (cat
+      (printf "the ConfigMap %s-cluster is left from an earlier cluster whose volume claims are gone, so the pods would wait for its data." $name)
+      (printf "To start afresh, run \"kubectl delete configmap %s-cluster -n %s\", and install again." $name .Release.Namespace)
+      (printf "To keep the data, bring the claims back, or restore the backup with --set %srecover=%s:restore" (include "raftkv.valuesPrefix" .) $cluster)) -}}
   {{- end -}}
 {{- end -}}
 {{- end }}
@@ -64,6 +90,9 @@
   {{- $hasCluster := or $.Values.fromManifests $cluster -}}
   {{- if $isNewOrder -}}
     {{- /* The cluster is replaced, so any size is safe. */ -}}
+  {{- else if and $isSameCount (eq $live 0) -}}
+    {{- /* Only replicaCount=0 keeps a cluster stopped. Otherwise --wait would succeed without any member. */ -}}
+    {{- if $size }}{{ $size = $last | default $size }}{{ end -}}
   {{- else if $isSameCount -}}
     {{- /* Three voters stay after "kubectl scale" to 1 or 2, and need their pods back. */ -}}
     {{- if not (and (has $live (list 1 2)) (ge $size 3)) }}{{ $size = $live }}{{ end -}}

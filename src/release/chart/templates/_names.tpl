@@ -13,6 +13,11 @@
 {{ include "raftkv.name" . }}-{{ .Values.fromManifests | ternary "peers" "headless" }}
 {{- end }}
 
+{{/* Returns the names of the members at the largest size, as JSON. */}}
+{{- define "raftkv.podNames" -}}
+[{{ range $n := until 15 }}{{ if $n }}, {{ end }}"{{ include "raftkv.name" $ }}-{{ $n }}"{{ end }}]
+{{- end }}
+
 {{/* A member's host name is POD.DOMAIN. */}}
 {{- define "raftkv.domain" -}}
 {{ include "raftkv.headless" . }}.{{ .Release.Namespace }}.svc
@@ -78,9 +83,9 @@ metadata:
 {{- $headless := include "raftkv.headless" . -}}
 {{- range list (include "raftkv.name" .) $headless (print "*." $headless) -}}
 {{- $host := printf "%s.%s" . $.Release.Namespace -}}
-{{ . }},{{ $host }},{{ $host }}.svc,{{ $host }}.svc.{{ $.Values.clusterDomain }},
+{{ . }},{{ $host }},{{ $host }}.svc,{{ $host }}.svc.{{ $.Values.clusterDomain | default "cluster.local" }},
 {{- end -}}
-{{ concat (list "localhost" "127.0.0.1") .Values.tls.extraHosts | join "," }}
+{{ concat (list "localhost" "127.0.0.1") (.Values.tls.extraHosts | default list) | join "," }}
 {{- end }}
 
 {{/*

@@ -1,14 +1,38 @@
 {{/* What all pods and containers share. */}}
 
+{{/* Takes a list of the context and a suffix, which is empty for members. */}}
+{{- define "raftkv.podMetadata" -}}
+{{- $values := (first .).Values -}}
+metadata:
+  labels: {{ merge (include "raftkv.selector" . | fromYaml) ($values.podLabels | default dict) | toJson }}
+  {{- with $values.podAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{- define "raftkv.omitsSecurityContext" -}}
+{{ if eq (toString (.Values.podSecurityContext).enabled) "false" }}true{{ end }}
+{{- end }}
+
+{{/* Returns the keys of podSecurityContext that Kubernetes does not know, as JSON. */}}
+{{- define "raftkv.unknownSecurityFields" -}}
+{{ without (keys (.Values.podSecurityContext | default dict))
+  "enabled" "appArmorProfile" "fsGroup" "fsGroupChangePolicy" "runAsGroup" "runAsNonRoot" "runAsUser" "seLinuxChangePolicy"
+  "seLinuxOptions" "seccompProfile" "supplementalGroups" "supplementalGroupsPolicy" "sysctls" "windowsOptions" | sortAlpha | toJson }}
+{{- end }}
+
+{{- define "raftkv.securityContext" -}}
+{{- $context := omit (.Values.podSecurityContext | default dict) "enabled" -}}
+{{- range include "raftkv.unknownSecurityFields" . | fromJsonArray }}{{ $context = omit $context . }}{{ end -}}
+{{ include "raftkv.omitsSecurityContext" . | empty | ternary $context dict | toJson }}
+{{- end }}
+
 {{- define "raftkv.pod" -}}
 {{- /* A Service named etcd would otherwise set variables that begin with ETCD_, which are flags. */ -}}
 enableServiceLinks: false
-securityContext: {{ toJson .Values.podSecurityContext }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ quote . }}
-  {{- end }}
+securityContext: {{ include "raftkv.securityContext" . }}
+{{- with include "raftkv.pullSecrets" . | fromJsonArray }}
+imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}
@@ -19,9 +43,15 @@ imagePullSecrets:
 
 {{- define "raftkv.container" -}}
 {{- $image := .Values.image -}}
-image: "{{ with $image.registry }}{{ . }}/{{ end }}{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}"
+{{- /* A number from a file would otherwise be printed with an exponent. */ -}}
+{{- $tag := $image.tag | default .Chart.AppVersion | toJson | trimAll "\"" -}}
+image: "{{ with include "raftkv.registry" . }}{{ . }}/{{ end }}{{ required "image.repository must not be null" $image.repository }}:{{ $tag }}"
 imagePullPolicy: {{ $image.pullPolicy }}
 securityContext:
+  {{- if include "raftkv.omitsSecurityContext" . }}
+  runAsNonRoot: true
+  seccompProfile: { type: RuntimeDefault }
+  {{- end }}
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
@@ -41,20 +71,23 @@ securityContext:
 - { name: RAFTKV_POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
 {{- end }}
 
-{{/* The mode 288 is 0440. */}}
-{{- define "raftkv.tlsVolume" -}}
-- name: tls
-  secret: { secretName: {{ .Values.tls.existingSecret | default (print (include "raftkv.name" .) "-tls") | quote }}, defaultMode: 288 }
+{{/* 0440, or 0444 without fsGroup, because the files of a Secret then belong to root alone. */}}
+{{- define "raftkv.secretMode" -}}
+{{ hasKey (include "raftkv.securityContext" . | fromJson) "fsGroup" | ternary 288 292 }}
 {{- end }}
 
-{{/* Takes a "persistence" of the values. */}}
-{{- define "raftkv.claim" -}}
-accessModes: [ReadWriteOnce]
-{{- with .storageClass }}
-storageClassName: {{ eq . "-" | ternary "" . | quote }}
-{{- end }}
-resources:
-  requests: { storage: {{ quote .size }} }
+{{- define "raftkv.tlsVolume" -}}
+{{- $secret := .Values.tls.existingSecret | default (print (include "raftkv.name" .) "-tls") | quote -}}
+- name: tls
+  {{- with .Values.tls.caSecret }}
+  projected:
+    defaultMode: {{ include "raftkv.secretMode" $ }}
+    sources:
+      - secret: { name: {{ $secret }}, items: [{ key: tls.crt, path: tls.crt }, { key: tls.key, path: tls.key }] }
+      - secret: { name: {{ quote . }}, items: [{ key: ca.crt, path: ca.crt }] }
+  {{- else }}
+  secret: { secretName: {{ $secret }}, defaultMode: {{ include "raftkv.secretMode" $ }} }
+  {{- end }}
 {{- end }}
 
 {{/* A ServiceAccount that is bound to the Role of the same name. Takes a list of the context and that name. */}}
@@ -71,20 +104,21 @@ subjects:
   - { kind: ServiceAccount, name: {{ last . }}, namespace: {{ (first .).Release.Namespace | quote }} }
 {{- end }}
 
-{{/* The spec of a Job cannot change, so its hash is part of the name. Takes a list of the context, a suffix and the spec of the pod. */}}
-{{- define "raftkv.job" -}}
+{{/* One pod that keeps running. Flux and Argo CD would wait for the end of a Job. Takes a list of the context, a suffix and the spec of the pod. */}}
+{{- define "raftkv.deployment" -}}
 {{- $root := first . -}}
 {{- $suffix := index . 1 -}}
-apiVersion: batch/v1
-kind: Job
-{{ include "raftkv.metadata" (list $root (printf "%s%s-%s" (include "raftkv.name" $root) $suffix (last . | sha256sum | trunc 8))) }}
+apiVersion: apps/v1
+kind: Deployment
+{{ include "raftkv.metadata" (list $root (print (include "raftkv.name" $root) $suffix)) }}
 spec:
-  backoffLimit: 1000000
+  replicas: 1
+  strategy: { type: Recreate }
+  selector:
+    matchLabels:
+      {{- include "raftkv.selector" (list $root $suffix) | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "raftkv.selector" (list $root $suffix) | nindent 8 }}
+    {{- include "raftkv.podMetadata" (list $root $suffix) | nindent 4 }}
     spec:
-      restartPolicy: OnFailure
       {{- last . | nindent 6 }}
 {{- end }}

@@ -40,7 +40,7 @@ volumes:
   {{- include "raftkv.tlsVolume" . | nindent 2 }}
   {{- with .Values.backup.keySecret }}
   - name: key
-    secret: { secretName: {{ quote . }}, defaultMode: 288 }
+    secret: { secretName: {{ quote . }}, defaultMode: {{ include "raftkv.secretMode" $ }} }
   {{- end }}
 {{- end }}
 
@@ -100,7 +100,7 @@ containers:
 {{- $restoresOther := or $restore.source $restore.existingClaim }}
 {{- $restoresOwn := and $key (not $restoresOther) }}
 {{- if $restoresOther }}
-{{ include "raftkv.job" (list . "-restore" (include "raftkv.senderPod" (list . $restore))) }}
+{{ include "raftkv.deployment" (list . "-restore" (include "raftkv.senderPod" (list . $restore))) }}
 {{- end }}
 {{- if or $backup.enabled $restoresOwn }}
 ---
@@ -118,9 +118,7 @@ spec:
     matchLabels:
       {{- include "raftkv.selector" (list . "-backup") | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "raftkv.selector" (list . "-backup") | nindent 8 }}
+    {{- include "raftkv.podMetadata" (list . "-backup") | nindent 4 }}
     spec:
       containers:
         {{- if $backup.enabled }}
@@ -130,7 +128,9 @@ spec:
             - {{ quote $archive }}
             - --address={{ include "raftkv.agentAddresses" . }}
             - --tls=/run/raftkv-tls
-            - --keep={{ $backup.keep }}
+            {{- with $backup.keep }}
+            - --keep={{ . }}
+            {{- end }}
             {{- if $backup.keySecret }}
             - --archive-key=/run/raftkv-key/archive.key
             {{- end }}
@@ -150,11 +150,6 @@ spec:
       {{- include "raftkv.archivePod" . | nindent 6 }}
   {{- if not $backup.persistence.enabled }}
         - { name: archive, emptyDir: {} }
-  {{- else }}
-  volumeClaimTemplates:
-    - metadata:
-        name: archive
-      spec:
-        {{- include "raftkv.claim" $backup.persistence | nindent 8 }}
   {{- end }}
+  {{- include "raftkv.claimTemplates" (list . (print $name "-backup") "archive" $backup.persistence) | nindent 2 }}
 {{- end }}

@@ -7,8 +7,8 @@
 --source-tls=/run/source-tls
 {{- end }}
 {{- if .Values.follow.passwordSecret }}
---source-user={{ .Values.follow.user }}
---source-password-file=/run/source-user/{{ .Values.follow.passwordKey }}
+--source-user={{ .Values.follow.user | default "root" }}
+--source-password-file=/run/source-user/{{ .Values.follow.passwordKey | default "etcd-root-password" }}
 {{- end }}
 {{- end }}
 
@@ -34,11 +34,12 @@ automountServiceAccountToken: false
 terminationGracePeriodSeconds: 5
 containers:
   - name: follow
-    command: [raftkv, follow, run]
+    {{- /* The agent exits when the standby opens, and must not start again then. The shell passes SIGTERM on. */}}
+    command: [sh, -c, 'trap "kill \$!; wait; exit" TERM; "$0" "$@" & wait $! && exec sleep infinity', raftkv, follow, run]
     {{- /* The timeout lets the agent wait for the first start of the members, and for a slow source. */}}
-    args: {{ concat (include "raftkv.followArguments" . | splitList "\n") (list "--timeout=120") .Values.follow.extraArgs | toJson }}
+    args: {{ concat (include "raftkv.followArguments" . | splitList "\n") (list "--timeout=120") (.Values.follow.extraArgs | default list) | toJson }}
     {{- include "raftkv.followContainer" . | nindent 4 }}
-  {{- /* The agent exits when the standby opens. That would kill a takeover in its container, before it reports the outcome. */}}
+  {{- /* An agent that fails would kill a takeover in its container, before it reports the outcome. */}}
   - name: takeover
     command: [sleep, infinity]
     {{- include "raftkv.followContainer" . | nindent 4 }}
@@ -47,18 +48,14 @@ volumes:
   - { name: temporary, emptyDir: {} }
   {{- with .Values.follow.tlsSecret }}
   - name: source-tls
-    secret: { secretName: {{ quote . }}, defaultMode: 288 }
+    secret: { secretName: {{ quote . }}, defaultMode: {{ include "raftkv.secretMode" $ }} }
   {{- end }}
   {{- with .Values.follow.passwordSecret }}
   - name: source-user
-    secret: { secretName: {{ quote . }}, defaultMode: 288 }
+    secret: { secretName: {{ quote . }}, defaultMode: {{ include "raftkv.secretMode" $ }} }
   {{- end }}
 {{- end }}
 
-{{- define "raftkv.followJob" -}}
-{{ include "raftkv.job" (list . "-follow" (include "raftkv.followPod" .)) }}
-{{- end }}
-
 {{- if .Values.follow.source }}
-{{ include "raftkv.followJob" . }}
+{{ include "raftkv.deployment" (list . "-follow" (include "raftkv.followPod" .)) }}
 {{- end }}

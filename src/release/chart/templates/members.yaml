@@ -3,7 +3,7 @@
 {{- $scheme := include "raftkv.scheme" . }}
 {{- $selector := include "raftkv.selector" (list . "") | fromYaml }}
 {{- include "raftkv.checkValues" . }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}{{ include "raftkv.checkChange" (list $ .) }}{{ end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}{{ include "raftkv.checkChange" (list $ .) }}{{ else }}{{ include "raftkv.checkInstall" . }}{{ end }}
 {{- $sizes := include "raftkv.sizes" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -19,6 +19,7 @@ kind: StatefulSet
     raftkv/values-prefix: {{ include "raftkv.valuesPrefix" . | quote }}
     raftkv/replica-count: {{ quote .Values.replicaCount }}
     raftkv/last-size: {{ quote $sizes.last }}
+    raftkv/ignored-registry: {{ include "raftkv.ignoredRegistry" . | quote }}
 spec:
   serviceName: {{ include "raftkv.headless" . }}
   replicas: {{ $sizes.size }}
@@ -30,16 +31,12 @@ spec:
     matchLabels: {{ toJson $selector }}
   # Neither the size nor an order may appear here: Kubernetes does not update pods that are not ready.
   template:
-    metadata:
-      labels: {{ merge dict $selector .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+    {{- include "raftkv.podMetadata" (list . "") | nindent 4 }}
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ toJson .Values.terminationGracePeriodSeconds }}
       {{- $otherMembers := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $selector) | toJson }}
       {{- if .Values.affinity }}
       affinity: {{ toJson .Values.affinity }}
@@ -94,7 +91,7 @@ spec:
             {{- with .Values.autoCompactionMode }}
             - --auto-compaction-mode={{ . }}
             {{- end }}
-            {{- with toJson .Values.autoCompactionRetention | trimAll "\"" }}
+            {{- with toJson .Values.autoCompactionRetention | trimAll "\"" | trimPrefix "null" }}
             - --auto-compaction-retention={{ . }}
             {{- end }}
           {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
@@ -150,17 +147,12 @@ spec:
           secret:
             secretName: {{ include "raftkv.passwordSecret" . | quote }}
             items: [{ key: {{ include "raftkv.passwordKey" . | quote }}, path: password }]
-            defaultMode: 288
+            defaultMode: {{ include "raftkv.secretMode" $ }}
         {{- end }}
   {{- if not .Values.persistence.enabled }}
         - { name: data, emptyDir: {} }
-  {{- else }}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        {{- include "raftkv.claim" .Values.persistence | nindent 8 }}
   {{- end }}
+  {{- include "raftkv.claimTemplates" (list . $name "data" .Values.persistence) | nindent 2 }}
 ---
 {{ include "raftkv.account" (list . $name) }}
 ---
@@ -168,8 +160,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "raftkv.metadata" (list . $name) }}
 rules:
-  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get] }
-  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-cluster], verbs: [get, update] }
+  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, watch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-cluster], verbs: [get, watch, update] }
+  # Members name the pods that block a rollout.
+  - { apiGroups: [""], resources: [pods], resourceNames: {{ include "raftkv.podNames" . }}, verbs: [get] }
   # A Role cannot limit this verb to a name.
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
 {{- if .Values.pdb.create }}

@@ -21,7 +21,19 @@ containers:
 
 {{- $name := include "raftkv.name" . }}
 {{- if or (include "raftkv.generatesTls" .) (include "raftkv.generatesPassword" .) }}
-{{ include "raftkv.job" (list . "-secrets" (include "raftkv.secretsPod" .)) }}
+{{- $metadata := include "raftkv.podMetadata" (list . "-secrets") }}
+{{- $pod := include "raftkv.secretsPod" . }}
+apiVersion: batch/v1
+kind: Job
+{{- /* The template of a Job cannot change, so its hash is part of the name. */}}
+{{ include "raftkv.metadata" (list . (printf "%s-secrets-%s" $name (print $metadata $pod | sha256sum | trunc 8))) }}
+spec:
+  backoffLimit: 1000000
+  template:
+    {{- $metadata | nindent 4 }}
+    spec:
+      restartPolicy: OnFailure
+      {{- $pod | nindent 6 }}
 ---
 {{ include "raftkv.account" (list . (print $name "-secrets")) }}
 ---

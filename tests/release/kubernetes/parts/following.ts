@@ -19,7 +19,7 @@ export async function tryFollowing(cluster: Installation, steps: Steps): Promise
   await steps.run("follow an etcd", async () => {
     await startEtcd(cluster);
     const values = `replicaCount=1,auth.client.secureTransport=false,follow.source={${SOURCE}},follow.passwordSecret=etcd`;
-    notes = await cluster.helm("install", `--set=${values}`, "--wait");
+    notes = await cluster.helm("install", `--set=${values}`, "--wait", "--wait-for-jobs");
     await check();
   });
   await steps.run("take over with the command of the notes", async () => {

@@ -7,6 +7,8 @@ import type { Steps } from "../steps.ts";
 
 /** The writer needs at least 10 s for these. */
 const WRITES = 100;
+const COUNTING_SECONDS = 30;
+const MAX_CALLS_PER_SECOND = 0.7;
 
 export async function tryOutages(cluster: Installation, steps: Steps): Promise<void> {
   const { namespace } = cluster;
@@ -30,6 +32,7 @@ export async function tryOutages(cluster: Installation, steps: Steps): Promise<v
       { code: "unauthenticated" },
     );
   });
+  await steps.run("members make few calls to the API server", () => requireFewCalls(cluster));
   await steps.run("stop DNS, and delete the leader's pod", async () => {
     await withoutDns(cluster, steps);
     await cluster.settled(3);
@@ -44,6 +47,21 @@ export async function tryOutages(cluster: Installation, steps: Steps): Promise<v
     },
     { restarts: 1 },
   );
+}
+
+/** The API server counts the calls of all service accounts together, and only pods have one on this node. */
+async function requireFewCalls({ namespace }: Installation): Promise<void> {
+  const count = async (): Promise<number> => {
+    const metrics = await namespace.kubectl("get", "--raw=/metrics");
+    return Number(/dispatched_requests_total\{flow_schema="service-accounts".* (\d+)/.exec(metrics)?.[1]);
+  };
+  await slowly("the calls become few", async () => {
+    const before = await count();
+    await Bun.sleep(1000 * COUNTING_SECONDS);
+    const rate = ((await count()) - before) / COUNTING_SECONDS;
+    process.stdout.write(`${rate.toFixed(2)} calls a second\n`);
+    return rate < MAX_CALLS_PER_SECOND;
+  });
 }
 
 async function withoutDns(cluster: Installation, { writer }: Steps): Promise<void> {

@@ -39,8 +39,7 @@ export async function tryReinstalling(cluster: Installation, steps: Steps): Prom
   await steps.run("none:restore from a claim, over a left record", async () => {
     await uninstall(cluster);
     await namespace.kubectl("delete", ...podNames(3).map((pod) => `pvc/data-${pod}`));
-    await cluster.helm("install", `--set=backup.enabled=false,recover=none:restore,${FROM_ARCHIVE}`);
-    await run("sh", "-c", await logged(/kubectl delete configmap [^"\\]+/));
+    await installAfterRefusal(cluster, `--set=backup.enabled=false,recover=none:restore,${FROM_ARCHIVE}`);
     await cluster.replaced(3);
     equal(await valueIn(cluster), "kept");
     await logged(/none:restore has been carried out/);
@@ -73,11 +72,28 @@ export async function tryReinstalling(cluster: Installation, steps: Steps): Prom
     await run("sh", "-c", command);
     await cluster.replaced(3);
     equal(await valueIn(cluster), undefined);
+  });
+  await steps.run("uninstall, delete the volumes, and install", async () => {
+    await uninstall(cluster);
+    await namespace.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=raftkv");
+    await installAfterRefusal(cluster, "--set=backup.enabled=false,auth.client.secureTransport=false");
+    await cluster.replaced(3);
     await steps.startWriting();
   });
 }
 
-async function uninstall({ namespace }: Installation): Promise<void> {
+/** Runs the command that the refusal names. Helm waits as it does under Flux. */
+async function installAfterRefusal(cluster: Installation, values: string): Promise<void> {
+  const install = (): Promise<string> =>
+    cluster.helm("install", values, "--wait", "--wait-for-jobs", "--timeout=3m");
+  const refusal = await install().catch(String);
+  const [command] = /kubectl delete configmap [^"\\]+/.exec(refusal) ?? [];
+  ok(command !== undefined, refusal);
+  await run("sh", "-c", command);
+  await install();
+}
+
+export async function uninstall({ namespace }: Installation): Promise<void> {
   await run("helm", "uninstall", "raftkv", "-n", namespace.name);
   await slowly("the pods are gone", async () => (await namespace.pods()).length === 0);
 }
