@@ -221,13 +221,15 @@ export function sendFetched(
 /**
  * Returns whether nobody waits for a follower to get the new entries: neither its clients, nor a majority. Other voters count for
  * that only while they have all committed entries. So one that is slower than a resting one loses its place with the next commit.
+ * A voter with a longer election timeout does not count: after a crash of the leader, it would win with its longer log (E16).
  */
 function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: readonly MemberId[]): boolean {
   const own = defined(leader.progress.get(peer), "a follower has a progress");
   if (own.state !== "replicate" || own.isWatched || own.awaitedIndex >= own.nextIndex) return false;
   const { voters } = state.configurations;
   let others = Number(voters.includes(state.id));
-  for (const [id, { state: kind, matchIndex }] of leader.progress) {
+  for (const [id, { state: kind, matchIndex, electionTimeoutMs = 0 }] of leader.progress) {
+    if (electionTimeoutMs > (own.electionTimeoutMs ?? Infinity)) continue;
     const isInStep = kind === "replicate" && matchIndex >= state.commitIndex;
     if (id !== peer && isInStep && voters.includes(id) && !resting.includes(id)) others += 1;
   }

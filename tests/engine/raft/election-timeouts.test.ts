@@ -1,5 +1,6 @@
 /** Members with different election timeouts. */
 import { expect, test } from "bun:test";
+import { command } from "../../../src/sim/scenario/text-command.ts";
 import { TestServer } from "./harness.ts";
 import { accepted, appendEntries, logOf, requestVote } from "./raft-values.ts";
 
@@ -75,5 +76,27 @@ test.each([
     replicate([1, 2]);
     for (let entry = 0; entry < lag; entry++) replicate([1]);
     expect(leader.transfer(null)).toEqual({ kind: "accepted", to });
+  },
+);
+
+test.each([
+  [1000, 5000, [1]],
+  [5000, 1000, [2]],
+  [1000, 1000, [2]],
+  [1000, undefined, [2]],
+])(
+  "E16: if servers 1 and 2 have the timeouts %p and %p, and one may rest, new entries go to %p",
+  (first, second, receivers) => {
+    const leader = new TestServer({ options: { ...options, pipelinesOnlyFullBatches: true } }).lead();
+    leader.propose("a");
+    leader.persist();
+    while (leader.outbox.length > 0)
+      for (const { to, request } of leader.takeSent())
+        leader.receive(to, request, { ...accepted(1), electionTimeoutMs: to === 1 ? first : second });
+    const { requests } = leader.turn((raft) => {
+      raft.propose(command("b"));
+      return raft.takeBatch({ due: [], wide: [], rests: () => true });
+    });
+    expect(requests.map(({ to }) => to)).toEqual(receivers);
   },
 );
