@@ -3,6 +3,7 @@ import { createPrivateKey, createPublicKey } from "node:crypto";
 import { readFileSync } from "node:fs";
 import type { JwtSettings } from "../base/config/token-kind.ts";
 import { describeError, RaftKvError } from "../base/errors.ts";
+import { pemText, readPem } from "../net/grpc/tls/tls-pem.ts";
 
 type Payload = Readonly<Record<string, unknown>>;
 
@@ -47,9 +48,10 @@ function readKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
 } {
   const secret = privateKeyPath === null ? null : readFileSync(privateKeyPath);
   if (secret !== null && method.startsWith("HS")) return { signing: secret, checking: secret };
-  const publicKey = createPublicKey(publicKeyPath === null ? (secret ?? "") : readFileSync(publicKeyPath));
+  const privateKey = secret === null ? "" : pemText(secret);
+  const publicKey = createPublicKey(publicKeyPath === null ? privateKey : readPem(publicKeyPath));
   return {
-    signing: secret && createPrivateKey(secret).export({ type: "pkcs8", format: "pem" }),
+    signing: secret && createPrivateKey(privateKey).export({ type: "pkcs8", format: "pem" }),
     checking: publicKey.export({ type: "spki", format: "pem" }),
   };
 }

@@ -1,11 +1,11 @@
 /** Turns etcd's URLs into ports. */
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { formatUrl, listenHosts, socketHost, type ServerUrl } from "../../base/config/peers.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
+import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
 import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
@@ -190,7 +190,7 @@ async function clientPortTls(flags: Flags, directory: string): Promise<ServerTls
 }
 
 function certificateIn(path: string): X509Certificate {
-  return new X509Certificate(readFileSync(path));
+  return new X509Certificate(readPem(path));
 }
 
 function hasTls(url: ServerUrl): boolean {

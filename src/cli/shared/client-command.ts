@@ -1,11 +1,11 @@
 /** Commands that call a frontend or a member. All of them have the same options for the connection, and for who makes the calls. */
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import { type Account, Login, type Authenticate } from "../../calling/login.ts";
 import { EtcdClient } from "../../client/etcd-client.ts";
 import { FrontendClient } from "../../client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
+import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
 import { isForServers, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
@@ -162,7 +162,7 @@ export function dialerOf(
   );
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, secretPath: secret });
-  if (cert !== null && isForServers(new X509Certificate(readFileSync(cert)))) return authenticator.asServer;
+  if (cert !== null && isForServers(new X509Certificate(readPem(cert)))) return authenticator.asServer;
   // With a client certificate, the command acts as that user, unless --secret is given.
   if (cert !== null && secret === SECRET_PATH) return dialer;
   return dialer.with((address) =>

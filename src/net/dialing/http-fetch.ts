@@ -1,26 +1,30 @@
 import type { TlsFiles } from "../grpc/tls/tls-credentials.ts";
+import { readPem } from "../grpc/tls/tls-pem.ts";
 
 const TIMEOUT_MS = 1000;
 
 /** Resolves to the text of the answer to a GET, or to a POST of `body`, whatever its status; to "" if there is none. */
-export function fetchFrom(
+export async function fetchFrom(
   address: string,
   path: string,
   tlsFiles: TlsFiles | null,
   body?: string,
 ): Promise<string> {
   const files = Object.entries(tlsFiles ?? {});
-  const tls = Object.fromEntries(
-    files.flatMap(([name, file]) => (typeof file === "string" ? [[name, Bun.file(file)]] : [])),
-  );
-  return fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
-    ...(body !== undefined && { method: "POST", body }),
-    tls,
-    // The gRPC calls to the same port ignore HTTP_PROXY, too.
-    proxy: false,
-    redirect: "error",
-    signal: AbortSignal.timeout(TIMEOUT_MS),
-  })
-    .then((response) => response.text())
-    .catch(() => "");
+  try {
+    const tls = Object.fromEntries(
+      files.flatMap(([name, file]) => (typeof file === "string" ? [[name, readPem(file)]] : [])),
+    );
+    const response = await fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
+      ...(body !== undefined && { method: "POST", body }),
+      tls,
+      // The gRPC calls to the same port ignore HTTP_PROXY, too.
+      proxy: false,
+      redirect: "error",
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    });
+    return await response.text();
+  } catch {
+    return "";
+  }
 }

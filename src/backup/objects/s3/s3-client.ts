@@ -13,6 +13,7 @@ import { fromTokenFile } from "@aws-sdk/credential-provider-web-identity";
 import { parseKnownFiles } from "@smithy/core/config";
 import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { nodeLookup } from "../../../net/dialing/os-network.ts";
 
 /** null: as the variables and the profile of AWS say. */
@@ -126,7 +127,7 @@ function named<T>(source: string, provider: () => Promise<T>): () => Promise<T> 
 }
 
 async function readCa(file: string): Promise<string> {
-  const text = await readFile(file, "utf8").catch((error: unknown) => {
+  const text = await readFile(file).then(pemText, (error: unknown) => {
     throw wrongSetting(`cannot read the CA of S3: ${describeError(error)}`);
   });
   if (text.includes("-----BEGIN CERTIFICATE-----")) return text.trim();

@@ -1,10 +1,11 @@
 /** How the commands of "raftkv follow" reach the source and the standby. */
 import { randomBytes, randomInt, X509Certificate } from "node:crypto";
-import { readFile, statfs } from "node:fs/promises";
+import { statfs } from "node:fs/promises";
 import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
+import { readPem } from "../../../net/grpc/tls/tls-pem.ts";
 import type { Account } from "../../../calling/login.ts";
 import { fetchFrom } from "../../../net/dialing/http-fetch.ts";
 import { Dialer } from "../../../net/dialer.ts";
@@ -90,7 +91,7 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
     );
     const logins = loginsOf(user === null ? [] : await sourceAccounts(user, file), file);
     const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
-    const certificateName = files?.cert ? commonNameOf(new X509Certificate(await readFile(files.cert))) : "";
+    const certificateName = files?.cert ? commonNameOf(new X509Certificate(readPem(files.cert))) : "";
     return {
       name: "source",
       addresses: reachableAddresses.read(source) ?? [],

@@ -6,6 +6,7 @@ import { isForServers } from "../../../auth/identity.ts";
 import { replacedPath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { integer } from "../../../base/config/value-reader.ts";
+import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { createCa, createCertificate, type Certificate, type Subject } from "../../shared/certificates.ts";
@@ -149,7 +150,7 @@ async function findOrCreateCa(
 
 async function readText(fs: OsFileSystem, path: string): Promise<string | null> {
   const bytes = await fs.readFile(path);
-  return bytes === null ? null : Buffer.from(bytes).toString();
+  return bytes === null ? null : pemText(bytes);
 }
 
 async function write(

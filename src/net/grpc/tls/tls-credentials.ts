@@ -1,7 +1,7 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { readPem } from "./tls-pem.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../socket-problem.ts";
 import { HANDSHAKE_SIGNATURES } from "./tls-algorithms.ts";
 import type { Chain, ChainPolicy } from "./tls-chain.ts";
@@ -132,7 +132,7 @@ export class TlsCredentials implements ChainPolicy {
 
 /** Returns the texts of ca, cert and key. */
 function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
-  return [ca, cert, key].map((path) => (path === null ? "" : usable(path, () => readFileSync(path, "utf8"))));
+  return [ca, cert, key].map((path) => (path === null ? "" : usable(path, () => readPem(path))));
 }
 
 /** Checks the texts one by one: the errors of `createSecureContext` name no file. */

@@ -1,5 +1,6 @@
 /** Reads the parts of X.509 (RFC 5280) that `node:crypto` does not show: extensions, and revocation lists. */
 import type { X509Certificate } from "node:crypto";
+import { pemText } from "./tls-pem.ts";
 
 const INTEGER = 0x02;
 const SEQUENCE = 0x30;
@@ -79,7 +80,7 @@ export function forbidsSignatures(certificate: X509Certificate): boolean {
 
 /** Returns all lists in a DER or PEM file. Throws if it has anything else. */
 export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
-  const blocks = [...file.toString("latin1").matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
+  const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
   if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NO_LIST);
   return encoded.flatMap(elementsOf).map((list) => {

@@ -1,0 +1,12 @@
+/** Reads PEM files as any editor saves them. */
+import { readFileSync } from "node:fs";
+import { decodeText } from "../../../base/text-encoding.ts";
+
+/** Returns the text without byte order marks, of which joined files have several. The TLS library skips a block that follows one. */
+export function pemText(bytes: Uint8Array): string {
+  return decodeText(bytes).replaceAll("\uFEFF", "");
+}
+
+export function readPem(path: string): string {
+  return pemText(readFileSync(path));
+}
