@@ -14,6 +14,7 @@ import {
   abortError,
   budgetOf,
   leftMs,
+  onAbort,
   sleep,
   within,
   type Budget,
@@ -23,6 +24,7 @@ import {
 import { Endpoint, type Dialing, type Headers } from "./endpoint.ts";
 import { KvError, hasCode } from "./errors.ts";
 import { failureOf, otherCluster, type Failure } from "./failure.ts";
+import { Replacement } from "./replacement.ts";
 import { RPCS, revisionOf } from "./rpcs.ts";
 import { WriteIds, type WriteId } from "./write-ids.ts";
 
@@ -73,6 +75,8 @@ export class Connection {
   /** Writes wait for these, so that a watch has every write that the client begins after it. */
   readonly startingWatches = new Set<Promise<unknown>>();
   readonly #settings: ConnectionSettings;
+  /** As the settings, with the token among the headers. */
+  readonly #dialing: Dialing;
   readonly #login: Login | null;
   readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   readonly #closing = new AbortController();
@@ -93,16 +97,33 @@ export class Connection {
   #clusterId: bigint | undefined;
   /** The endpoint that was last seen to be of that cluster. */
   #verified: Endpoint | null = null;
+  readonly #replacement: Replacement;
+  #replaced = new AbortController();
+  #successor: Connection | null = null;
+  /** A successor logs in before its first call, which would otherwise run as the user of the certificate. */
+  #needsLogin = false;
 
   constructor(settings: ConnectionSettings) {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
-    this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
+    this.#settings = settings;
+    this.#replacement = new Replacement(settings.addresses);
+    this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
 
   get closed(): AbortSignal {
     return this.#closing.signal;
+  }
+
+  /** Aborted when another cluster has replaced that of this connection. There is a new signal if the former cluster returns. */
+  get replaced(): AbortSignal {
+    return this.#replaced.signal;
+  }
+
+  /** For work that can start over: the connection to the latest replacement of the cluster, or else this one. It closes with this one. */
+  get latest(): Connection {
+    return this.#successor?.latest ?? this;
   }
 
   /** The endpoint that calls use now; null if it has failed. */
@@ -158,13 +179,14 @@ export class Connection {
   /** Resolves also if the cluster has no authentication. All calls share one login. */
   async logIn(): Promise<void> {
     await this.#login?.logIn(this.#authenticate);
+    this.#needsLogin = false;
   }
 
   /** Rejects with KvError if addresses that answer at once are of different RaftKV clusters. Two clients could each choose one. */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1 || this.#endpoint?.isRaftKv !== true) return;
-    const endpoints = addresses.map((address) => new Endpoint(this.#settings, address, PROBE.firstMs));
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
     await Promise.allSettled(endpoints.map((each) => each.open(this.closed).then(() => each.abandon())));
     const byScope = new Map(
       endpoints.flatMap(({ retryScope, address }) =>
@@ -176,6 +198,8 @@ export class Connection {
         "invalidArgument",
         `${[...byScope.values()].join(" and ")} belong to different clusters`,
       );
+    for (const { address, retryScope } of endpoints)
+      if (retryScope !== undefined) this.#replacement.recordOwn(address);
   }
 
   close(): void {
@@ -190,6 +214,7 @@ export class Connection {
     write: Write | null,
   ): Promise<Response> {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    if (login !== null && this.#needsLogin) await within(this.logIn(), budget);
     const call: Progress = {
       budget,
       login,
@@ -264,7 +289,11 @@ export class Connection {
   #retry(call: Progress, { error, remedy }: Failure, write: Write | null): void {
     const { budget, foreign } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
-    if (error.code === "clusterChanged") foreign.push(endpoint.address);
+    if (error.code === "clusterChanged") {
+      // A restored cluster can have fewer members. After one round, the call does not wait for the other addresses.
+      if (this.#successor !== null && foreign.includes(endpoint.address)) throw error;
+      foreign.push(endpoint.address);
+    }
     if (this.#settings.addresses.every((address) => foreign.includes(address))) throw error;
     // A call that its own budget has ended says nothing about the member.
     this.#requireTime(budget, error);
@@ -336,7 +365,27 @@ export class Connection {
     if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
     this.#verified = clusterId === this.#clusterId ? endpoint : null;
+    this.#trackReplacement(endpoint.address, clusterId);
     return this.#verified !== null;
+  }
+
+  #trackReplacement(address: string, clusterId: bigint): void {
+    if (clusterId === this.#clusterId) {
+      this.#replacement.recordOwn(address);
+      if (this.#successor !== null) this.#replaced = new AbortController();
+      this.#successor = null;
+    } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
+      const successor = new Connection({
+        ...this.#settings,
+        first: this.#settings.addresses.indexOf(address),
+      });
+      successor.#clusterId = clusterId;
+      successor.#needsLogin = true;
+      for (const each of this.#replacement.memberAddresses) successor.#replacement.recordOwn(each);
+      onAbort(this.closed, () => successor.close());
+      this.#successor = successor;
+      this.#replaced.abort();
+    }
   }
 
   /** Returns why a write cannot go to an endpoint that has reported no scope, or null if it can. */
@@ -366,13 +415,10 @@ export class Connection {
     this.closed.throwIfAborted();
     if (leftMs(budget) >= 1) return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    throw new KvError(
-      hasCode(last, "overloaded", "clusterChanged") ? last.code : "unavailable",
-      `timed out: ${why}`,
-      {
-        cause: last?.cause,
-      },
-    );
+    const code = this.#successor === null ? "unavailable" : "clusterChanged";
+    throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
+      cause: last?.cause,
+    });
   }
 
   /** Connects to the next address. All calls share one attempt. */
@@ -388,7 +434,7 @@ export class Connection {
       const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
       const dials = this.#dials++;
       const endpoint = new Endpoint(
-        this.#settings,
+        this.#dialing,
         addresses[(this.#first + dials) % addresses.length] ?? "",
         probeMs,
         Math.floor(dials / addresses.length),

@@ -16,12 +16,15 @@ import {
 } from "./locks.ts";
 import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
+import { Turns } from "./turns.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
 import { BYTES, TEXT, jsonCodec } from "./values.ts";
+import { warn } from "./warning.ts";
 
 export function newClient(connection: Connection): Client {
   const holdings = new Holdings(connection);
   const { closing } = holdings;
+  const turns = new Turns();
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): Contender => {
     requireName(name);
@@ -63,12 +66,14 @@ export function newClient(connection: Connection): Client {
     holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT, holdings),
-    bytes: newStore(connection, BYTES, holdings),
-    json: (schema) => newStore(connection, jsonCodec(schema), holdings),
+    ...newStore(connection, TEXT, holdings, turns),
+    bytes: newStore(connection, BYTES, holdings, turns),
+    json: (schema) => newStore(connection, jsonCodec(schema), holdings, turns),
     async lease(options = {}) {
       requireOptions(options, "ttl");
-      return holdings.newLease(options.ttl, connection.budgetOf(options));
+      const lease = await holdings.newLease(options.ttl, connection.budgetOf(options));
+      onAbort(lease.lost, () => warn(lease.lost.reason.message));
+      return lease;
     },
     async register(key, value, options = {}) {
       requireOptions(options, "ttl");
@@ -78,7 +83,7 @@ export function newClient(connection: Connection): Client {
           connection,
           key: keyOf(key),
           value: bytesOf(value, "a value"),
-          newLease: (budget) => holdings.newLease(ttl, budget),
+          newLease: (budget, current) => holdings.newLease(ttl, budget, current),
         },
         connection.budgetOf(options),
       );

@@ -5,6 +5,7 @@ import type { Connection } from "../calling/connection.ts";
 import { KvError } from "../calling/errors.ts";
 import { HeldLease } from "./lease.ts";
 import type { HeldLock } from "./locks.ts";
+import { warn } from "./warning.ts";
 
 /** How long the holder of a lock without a work has to release it. The client cannot see when such a holder has stopped. */
 const RELEASE_MS = 250;
@@ -69,8 +70,12 @@ export class Holdings {
     }) as Write;
   }
 
-  async newLease(ttl: number | undefined, budget: Budget): Promise<HeldLease> {
-    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(this.#connection, ttl, step));
+  async newLease(
+    ttl: number | undefined,
+    budget: Budget,
+    connection: Connection = this.#connection,
+  ): Promise<HeldLease> {
+    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingWorks()) work.leases.add(lease);
     for (const old of this.#expiring) if (old.remainingMs === 0) this.#expiring.delete(old);
     this.#renewed.add(lease);
@@ -88,7 +93,9 @@ export class Holdings {
     this.closing.throwIfAborted();
     this.#locksWithoutWork.set(lock.lease, lock);
     onAbort(lock.signal, () => {
-      if (!this.closing.aborted) lock.lease.stopRenewing();
+      if (this.closing.aborted) return;
+      if (lock.lost.aborted && !lock.released.aborted) warn(lock.lost.reason.message);
+      lock.lease.stopRenewing();
     });
     return lock;
   }

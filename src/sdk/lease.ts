@@ -31,6 +31,9 @@ export class HeldLease implements Lease {
   readonly #connection: Connection;
   readonly #ended: AbortController;
   readonly #disposed = new AbortController();
+  readonly #lost = new AbortController();
+  /** Why the last renewal has failed. */
+  #failure: KvError | undefined;
   readonly #ttlMs: number;
   /** When the last successful renewal was sent. The leader counts from when it got that, which is later. */
   #renewedMs: number;
@@ -66,6 +69,11 @@ export class HeldLease implements Lease {
     return this.#disposed.signal;
   }
 
+  /** Aborted when the lease ends although the program has not ended it. */
+  get lost(): AbortSignal {
+    return this.#lost.signal;
+  }
+
   toJSON(): { readonly id: string } {
     return { id: String(this.id) };
   }
@@ -79,7 +87,7 @@ export class HeldLease implements Lease {
   checkTime(): void {
     clearTimeout(this.#timer);
     const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED * this.#ttlMs });
-    if (trustedMs === 0) this.#end("could not be renewed in time");
+    if (trustedMs === 0) this.#lose("could not be renewed in time");
     else if (!this.signal.aborted) this.#timer = setTimeout(() => this.checkTime(), trustedMs).unref();
   }
 
@@ -113,13 +121,26 @@ export class HeldLease implements Lease {
       await sleep(sentMs + this.#ttlMs / RENEWALS - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
-      const response = await this.#connection.read(RPCS.renew, { ID: this.id }, budget).catch(() => null);
-      if (response !== null) this.#renewedMs = response.TTL > 0n ? sentMs : -Infinity;
-      if (this.#renewedMs === -Infinity) this.#end("has expired, or was revoked");
+      try {
+        const { TTL } = await this.#connection.read(RPCS.renew, { ID: this.id }, budget);
+        this.#failure = undefined;
+        this.#renewedMs = TTL > 0n ? sentMs : -Infinity;
+        if (TTL <= 0n) this.#lose("has expired, or was revoked");
+      } catch (error) {
+        this.#failure = error as KvError;
+        if (hasCode(error, "clusterChanged")) this.#lose("cannot be renewed");
+      }
     }
   }
 
-  #end(why: string): void {
-    this.#ended.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`));
+  #lose(why: string): void {
+    if (this.signal.aborted) return;
+    const cause = this.#failure;
+    this.#end(cause === undefined ? why : `${why}: ${cause.message}`, cause);
+    this.#lost.abort(this.signal.reason);
+  }
+
+  #end(why: string, cause?: KvError): void {
+    this.#ended.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
   }
 }

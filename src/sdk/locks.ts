@@ -154,7 +154,11 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
   const { signal } = held;
   const lose = (cause: Error): void =>
     held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
-  onAbort(lease.signal, () => lose(lease.signal.reason));
+  onAbort(lease.signal, () => {
+    const { reason } = lease.signal;
+    // A restore gives the same cause, whether a renewal or the watch of the key finds it first.
+    lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
+  });
   // An operator can delete the key, which renewals would not show.
   const watchKey = async (): Promise<void> => {
     for (let checked = revision; !signal.aborted;) {

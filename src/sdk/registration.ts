@@ -1,12 +1,13 @@
 /** A key that exists for as long as its process runs and reaches the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { following, sleep, type Budget } from "../calling/budget.ts";
+import { following, onAbort, sleep, type Budget } from "../calling/budget.ts";
 import type { Connection } from "../calling/connection.ts";
 import { KvError, hasCode } from "../calling/errors.ts";
 import type { HeldLease } from "./lease.ts";
 import { nextChange } from "./locks.ts";
 import { RPCS, revisionOf } from "../calling/rpcs.ts";
 import type { Registration } from "./types.ts";
+import { warn } from "./warning.ts";
 
 const RETRY: Backoff = { firstMs: 50, maxMs: 2000 };
 
@@ -14,7 +15,7 @@ interface Registrant {
   readonly connection: Connection;
   readonly key: Buffer;
   readonly value: Buffer;
-  readonly newLease: (budget: Budget) => Promise<HeldLease>;
+  readonly newLease: (budget: Budget, connection: Connection) => Promise<HeldLease>;
 }
 
 export class HeldRegistration implements Registration {
@@ -25,21 +26,30 @@ export class HeldRegistration implements Registration {
   #lease: HeldLease;
   /** The lease that the key had when it was last read. */
   #owner: bigint | undefined;
+  #connection: Connection;
+  /** Whether the key is to be put whatever its lease is. A backup can have the key of a process that is long gone. */
+  #reclaims = false;
+  /** The last warning since the key was in place. Retries do not repeat it. */
+  #warning: string | undefined;
 
   private constructor(registrant: Registrant, lease: HeldLease) {
     this.#registrant = registrant;
+    this.#connection = registrant.connection;
     this.#ended = following(registrant.connection.closed);
     this.#lease = lease;
     this.#owner = lease.id;
     this.#leases.set(lease.id, lease);
-    void this.#keepRegistered().catch((error: KvError) => this.#end(error));
+    void this.#keepRegistered().catch((error: KvError) => {
+      if (error.code !== "closed") this.#warn(`has ended: ${error.message}`);
+      return this.#end(error);
+    });
   }
 
   /** Replaces the key if it exists: a restarted process must not wait for the lease of its predecessor. Rejects with KvError. */
   static async register(registrant: Registrant, budget: Budget): Promise<HeldRegistration> {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
-      const lease = await newLease(budget);
+      const lease = await newLease(budget, connection);
       // The read refuses a user that could not watch the key.
       const success = [
         { request_range: { key, count_only: true } },
@@ -82,37 +92,67 @@ export class HeldRegistration implements Registration {
 
   /** Rejects when the registration has ended, or with an error that waiting cannot cure. */
   async #keepRegistered(): Promise<never> {
-    const { connection, newLease } = this.#registrant;
     const { signal } = this;
     for (let failures = 0; ;) {
       signal.throwIfAborted();
+      const { replaced } = this.#connection;
+      const attempt = following(signal, replaced);
+      const forget = onAbort(replaced, () => this.#lease.stopRenewing());
       try {
-        if (this.#lease.signal.aborted) this.#lease = await newLease(connection.budgetOf({ signal }));
+        if (this.#lease.signal.aborted) {
+          const budget = this.#connection.budgetOf({ signal: attempt.signal });
+          this.#lease = await this.#registrant.newLease(budget, this.#connection);
+        }
         this.#leases.set(this.#lease.id, this.#lease);
-        signal.throwIfAborted();
+        attempt.signal.throwIfAborted();
         await this.#putOrWatch(this.#lease);
         failures = 0;
       } catch (error) {
-        if (hasCode(error, "leaseExpired")) this.#lease.stopRenewing();
-        else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome", "noSpace")) throw error;
+        if (replaced.aborted || hasCode(error, "clusterChanged")) this.#startOver();
+        else if (hasCode(error, "leaseExpired")) this.#lease.stopRenewing();
+        else if (hasCode(error, "noSpace")) this.#warn("waits until the cluster has space");
+        else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome")) throw error;
         await sleep(backoffMs(RETRY, ++failures) * (0.5 + Math.random()), { signal });
+      } finally {
+        forget();
+        attempt.abort();
       }
     }
   }
 
+  #startOver(): void {
+    this.#warn("starts over, because a restored or different cluster has answered");
+    this.#lease.stopRenewing();
+    this.#connection = this.#connection.latest;
+    // A key that a successor had taken stays with the successor.
+    this.#reclaims ||= this.#owner === undefined || this.#leases.has(this.#owner);
+  }
+
+  #warn(what: string): void {
+    if (what === this.#warning || this.signal.aborted) return;
+    this.#warning = what;
+    warn(`the registration of ${JSON.stringify(this.#registrant.key.toString())} ${what}`);
+  }
+
   /** Leaves the key of another process alone. Otherwise two processes would take it from each other without end. */
   async #putOrWatch(lease: HeldLease): Promise<void> {
-    const { connection, key, value } = this.#registrant;
+    const connection = this.#connection;
+    const { key, value } = this.#registrant;
     const budget = connection.budgetOf({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
     this.#owner = stored?.lease;
     for (const id of this.#leases.keys()) if (id !== lease.id && id !== this.#owner) this.#leases.delete(id);
-    if (stored === undefined || (stored.lease !== lease.id && this.#leases.has(stored.lease))) {
+    if (
+      stored === undefined ||
+      (stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease)))
+    ) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 } as const;
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
+      this.#reclaims = false;
+      this.#warning = undefined;
       await nextChange(connection, { key }, revisionOf(response), lease.signal);
     }
   }

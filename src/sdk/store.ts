@@ -8,6 +8,7 @@ import { count, listEntries, listKeys } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
 import { RPCS, revisionOf } from "../calling/rpcs.ts";
 import { transact, transactionRequest } from "./transaction.ts";
+import type { Turns } from "./turns.ts";
 import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
 import { entryOf, type Codec } from "./values.ts";
@@ -17,6 +18,7 @@ export function newStore<Value, Input>(
   connection: Connection,
   codec: Codec<Value, Input>,
   holdings: Holdings,
+  turns: Turns,
 ): Store<Value, Input> {
   const store: Store<Value, Input> = {
     async get(key, options = {}) {
@@ -50,7 +52,7 @@ export function newStore<Value, Input>(
       };
     },
 
-    update: newUpdate(connection, codec),
+    update: newUpdate(connection, codec, turns),
 
     async transaction(transaction, options = {}) {
       requireOptions(options, "guard");

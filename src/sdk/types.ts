@@ -132,15 +132,15 @@ export interface KeyListing extends AsyncIterable<string> {
 
 /** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
 export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
-  /** Never falls. */
+  /** Falls only when the mirror starts over, after the cluster was restored or replaced. */
   readonly revision: number;
   /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
   readonly isInTouch: boolean;
-  /** Why the mirror does not follow the store. "invalidValue" ends when the value is corrected; other errors are final. An outage is no error. */
+  /** Why the mirror does not follow the store. "invalidValue" ends when the value is corrected; other errors are final. Outages and restores are no errors. */
   readonly error: KvError | undefined;
   /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
   onChange(listener: () => unknown): () => void;
-  /** Resolves when the mirror has this revision or a later one. */
+  /** Resolves when the mirror has this revision or a later one. Rejects with "clusterChanged" if the mirror starts over first. */
   reach(revision: number, options?: CallOptions): Promise<void>;
   /** Stops following the store. The entries stay readable. */
   close(): Promise<void>;
@@ -187,13 +187,19 @@ export interface Store<Value, Input = Value> {
     keys: Bytes | Keys,
     options?: WriteOptions,
   ): Promise<{ readonly revision: number; readonly deleted: number }>;
+  /** Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. */
+  update(
+    key: Bytes,
+    change: (old: Value | undefined) => Input | Promise<Input>,
+    options?: WriteOptions,
+  ): Promise<{ readonly revision: number; readonly value: Input }>;
   /** Replaces the values of several keys in one revision. `change` gets and returns them in the order of the keys. */
   update<KeyList extends readonly Bytes[] | []>(
     keys: KeyList,
     change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>,
     options?: WriteOptions,
   ): Promise<{ readonly revision: number; readonly values: Each<KeyList, Input> }>;
-  /** Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. */
+  /** Repeats the first signature: a call keeps literal types only with the first one, and `Parameters` reads only the last one. */
   update(
     key: Bytes,
     change: (old: Value | undefined) => Input | Promise<Input>,
@@ -222,7 +228,7 @@ export interface Lease extends AsyncDisposable {
   revoke(options?: CallOptions): Promise<void>;
 }
 
-/** A key that is put again whenever it is missing. */
+/** A key that is put again whenever it is missing, and after the cluster was restored or replaced. */
 export interface Registration extends AsyncDisposable {
   /** False while its lease cannot be renewed, or another client has replaced the key. */
   readonly isRegistered: boolean;

@@ -8,6 +8,7 @@ import type { Connection } from "../calling/connection.ts";
 import { KvError, invalidArgument } from "../calling/errors.ts";
 import { RPCS, revisionOf, type Sent } from "../calling/rpcs.ts";
 import { transact } from "./transaction.ts";
+import type { Turns } from "./turns.ts";
 import type { Bytes, Guard, Store, WriteOptions } from "./types.ts";
 import { entryOf, type Codec } from "./values.ts";
 
@@ -36,9 +37,9 @@ interface Updated<Input> {
 export function newUpdate<Value, Input>(
   connection: Connection,
   codec: Codec<Value, Input>,
+  turns: Turns,
 ): Store<Value, Input>["update"] {
-  /** The end of the last update of each key. Updates take turns, because at most one of them could succeed. */
-  const ends = new Map<string, Promise<unknown>>();
+  const view = turns.addView();
 
   const inTurn = (
     given: readonly Bytes[],
@@ -51,16 +52,9 @@ export function newUpdate<Value, Input>(
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0) throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length) throw invalidArgument("the keys of an update must differ");
-    const updated = within(Promise.all(names.map((name) => ends.get(name))), budget).then(() =>
-      update({ connection, codec, keys, guard: options.guard, budget }, change),
+    return turns.take(view, names, budget, (call) =>
+      update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))),
     );
-    const ended: Promise<unknown> = within(updated, budget)
-      .catch(() => {})
-      .finally(() => {
-        for (const name of names) if (ends.get(name) === ended) ends.delete(name);
-      });
-    for (const name of names) ends.set(name, ended);
-    return updated;
   };
 
   return (async (keys: Bytes | Bytes[], change: unknown, options: WriteOptions = {}) => {

@@ -49,8 +49,8 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/calling/{call,connection,endpoint,failure,login,meaning,silence,write-ids}.ts",
-      "src/sdk/{client,holdings,lease,locks,registration}.ts",
+      "src/calling/{call,connection,endpoint,failure,login,meaning,replacement,silence,write-ids}.ts",
+      "src/sdk/{client,holdings,lease,locks,registration,turns}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [

@@ -1426,6 +1426,8 @@ class HeldLease {
   #connection;
   #ended;
   #disposed = new AbortController;
+  #lost = new AbortController;
+  #failure;
   #ttlMs;
   #renewedMs;
   #timer;
@@ -1452,6 +1454,9 @@ class HeldLease {
   get disposed() {
     return this.#disposed.signal;
   }
+  get lost() {
+    return this.#lost.signal;
+  }
   toJSON() {
     return { id: String(this.id) };
   }
@@ -1462,7 +1467,7 @@ class HeldLease {
     clearTimeout(this.#timer);
     const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED * this.#ttlMs });
     if (trustedMs === 0)
-      this.#end("could not be renewed in time");
+      this.#lose("could not be renewed in time");
     else if (!this.signal.aborted)
       this.#timer = setTimeout(() => this.checkTime(), trustedMs).unref();
   }
@@ -1493,16 +1498,34 @@ class HeldLease {
       await sleep(sentMs + this.#ttlMs / RENEWALS - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
-      const response = await this.#connection.read(RPCS.renew, { ID: this.id }, budget).catch(() => null);
-      if (response !== null)
-        this.#renewedMs = response.TTL > 0n ? sentMs : -Infinity;
-      if (this.#renewedMs === -Infinity)
-        this.#end("has expired, or was revoked");
+      try {
+        const { TTL } = await this.#connection.read(RPCS.renew, { ID: this.id }, budget);
+        this.#failure = undefined;
+        this.#renewedMs = TTL > 0n ? sentMs : -Infinity;
+        if (TTL <= 0n)
+          this.#lose("has expired, or was revoked");
+      } catch (error) {
+        this.#failure = error;
+        if (hasCode(error, "clusterChanged"))
+          this.#lose("cannot be renewed");
+      }
     }
   }
-  #end(why) {
-    this.#ended.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`));
+  #lose(why) {
+    if (this.signal.aborted)
+      return;
+    const cause = this.#failure;
+    this.#end(cause === undefined ? why : `${why}: ${cause.message}`, cause);
+    this.#lost.abort(this.signal.reason);
   }
+  #end(why, cause) {
+    this.#ended.abort(new KvError("leaseExpired", `the lease ${this.id} ${why}`, cause && { cause }));
+  }
+}
+
+// src/sdk/warning.ts
+function warn(message) {
+  process.emitWarning(message, "RaftKvWarning");
 }
 
 // src/sdk/holdings.ts
@@ -1550,8 +1573,8 @@ class Holdings {
       }
     };
   }
-  async newLease(ttl, budget) {
-    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(this.#connection, ttl, step));
+  async newLease(ttl, budget, connection = this.#connection) {
+    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
     for (const work of this.#enclosingWorks())
       work.leases.add(lease);
     for (const old of this.#expiring)
@@ -1570,8 +1593,11 @@ class Holdings {
     this.closing.throwIfAborted();
     this.#locksWithoutWork.set(lock.lease, lock);
     onAbort(lock.signal, () => {
-      if (!this.closing.aborted)
-        lock.lease.stopRenewing();
+      if (this.closing.aborted)
+        return;
+      if (lock.lost.aborted && !lock.released.aborted)
+        warn(lock.lost.reason.message);
+      lock.lease.stopRenewing();
     });
     return lock;
   }
@@ -2241,7 +2267,10 @@ function hold(connection, lease, guard, revision) {
   const held = new AbortController;
   const { signal } = held;
   const lose = (cause) => held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
-  onAbort(lease.signal, () => lose(lease.signal.reason));
+  onAbort(lease.signal, () => {
+    const { reason } = lease.signal;
+    lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
+  });
   const watchKey = async () => {
     for (let checked = revision;!signal.aborted; ) {
       await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
@@ -2329,18 +2358,26 @@ class HeldRegistration {
   #leases = new Map;
   #lease;
   #owner;
+  #connection;
+  #reclaims = false;
+  #warning;
   constructor(registrant, lease) {
     this.#registrant = registrant;
+    this.#connection = registrant.connection;
     this.#ended = following(registrant.connection.closed);
     this.#lease = lease;
     this.#owner = lease.id;
     this.#leases.set(lease.id, lease);
-    this.#keepRegistered().catch((error) => this.#end(error));
+    this.#keepRegistered().catch((error) => {
+      if (error.code !== "closed")
+        this.#warn(`has ended: ${error.message}`);
+      return this.#end(error);
+    });
   }
   static async register(registrant, budget) {
     const { connection, key, value, newLease } = registrant;
     for (;; ) {
-      const lease = await newLease(budget);
+      const lease = await newLease(budget, connection);
       const success = [
         { request_range: { key, count_only: true } },
         { request_put: { key, value, lease: lease.id } }
@@ -2374,28 +2411,52 @@ class HeldRegistration {
     await Promise.all(Array.from(this.#leases.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
   async #keepRegistered() {
-    const { connection, newLease } = this.#registrant;
     const { signal } = this;
     for (let failures = 0;; ) {
       signal.throwIfAborted();
+      const { replaced } = this.#connection;
+      const attempt = following(signal, replaced);
+      const forget = onAbort(replaced, () => this.#lease.stopRenewing());
       try {
-        if (this.#lease.signal.aborted)
-          this.#lease = await newLease(connection.budgetOf({ signal }));
+        if (this.#lease.signal.aborted) {
+          const budget = this.#connection.budgetOf({ signal: attempt.signal });
+          this.#lease = await this.#registrant.newLease(budget, this.#connection);
+        }
         this.#leases.set(this.#lease.id, this.#lease);
-        signal.throwIfAborted();
+        attempt.signal.throwIfAborted();
         await this.#putOrWatch(this.#lease);
         failures = 0;
       } catch (error) {
-        if (hasCode(error, "leaseExpired"))
+        if (replaced.aborted || hasCode(error, "clusterChanged"))
+          this.#startOver();
+        else if (hasCode(error, "leaseExpired"))
           this.#lease.stopRenewing();
-        else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome", "noSpace"))
+        else if (hasCode(error, "noSpace"))
+          this.#warn("waits until the cluster has space");
+        else if (!hasCode(error, "unavailable", "overloaded", "unknownOutcome"))
           throw error;
         await sleep(backoffMs(RETRY2, ++failures) * (0.5 + Math.random()), { signal });
+      } finally {
+        forget();
+        attempt.abort();
       }
     }
   }
+  #startOver() {
+    this.#warn("starts over, because a restored or different cluster has answered");
+    this.#lease.stopRenewing();
+    this.#connection = this.#connection.latest;
+    this.#reclaims ||= this.#owner === undefined || this.#leases.has(this.#owner);
+  }
+  #warn(what) {
+    if (what === this.#warning || this.signal.aborted)
+      return;
+    this.#warning = what;
+    warn(`the registration of ${JSON.stringify(this.#registrant.key.toString())} ${what}`);
+  }
   async #putOrWatch(lease) {
-    const { connection, key, value } = this.#registrant;
+    const connection = this.#connection;
+    const { key, value } = this.#registrant;
     const budget = connection.budgetOf({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
@@ -2403,11 +2464,13 @@ class HeldRegistration {
     for (const id of this.#leases.keys())
       if (id !== lease.id && id !== this.#owner)
         this.#leases.delete(id);
-    if (stored === undefined || stored.lease !== lease.id && this.#leases.has(stored.lease)) {
+    if (stored === undefined || stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
       const put = { request_put: { key, value, lease: lease.id } };
       await connection.write(RPCS.txn, { compare: [isUnchanged], success: [put] }, budget);
     } else {
+      this.#reclaims = false;
+      this.#warning = undefined;
       await nextChange(connection, { key }, revisionOf(response), lease.signal);
     }
   }
@@ -2761,24 +2824,29 @@ class Replica {
 var CHECK_MS = 1000;
 var TOUCH_MS = 5000;
 var RETRY3 = { firstMs: 10, maxMs: 1000 };
+var START_OVER_MS = 100;
 var ASKING = { firstMs: 4, maxMs: 250 };
 var MAX_FIRST_LISTS = 10;
 var SCAN_PAUSE_FACTOR = 10;
+var NEVER = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 class LiveMirror {
   #connection;
   #range;
+  #name;
   #codec;
   #onInvalid;
   #stop;
-  #calls;
+  #session;
+  #timeoutMs;
   #listeners = new Set;
   #waiters = new Set;
   #replica;
   #revision = 0;
+  #reached = 0;
   #error;
   #watch = null;
-  #confirmed = { monotonicMs: -Infinity, wallMs: -Infinity };
+  #confirmed = NEVER;
   #expiry;
   #announced = { isInTouch: false, error: undefined };
   #isAsking = false;
@@ -2786,11 +2854,13 @@ class LiveMirror {
   constructor(connection, options, codec) {
     this.#connection = connection;
     this.#range = rangeOf(options);
+    this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
     this.#stop = following(connection.closed);
-    this.#calls = { timeoutMs: options.timeoutMs, signal: this.#stop.signal };
+    this.#session = following(this.#stop.signal);
+    this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stop.signal, () => {
       clearTimeout(this.#expiry);
       this.#announce();
@@ -2823,7 +2893,7 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#isStopped() && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
   }
   get size() {
     return this.#replica.entries.size;
@@ -2867,12 +2937,15 @@ class LiveMirror {
     requireOptions(options);
     if (integerOf(revision, "revision") === 0)
       throw invalidArgument("reach needs a revision");
-    const timeoutMs = options.timeoutMs ?? this.#calls.timeoutMs;
+    const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
     await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
   }
   close = async () => this.#stop.abort(new KvError("closed", "the mirror is closed"));
   [Symbol.asyncDispose]() {
     return this.close();
+  }
+  get #calls() {
+    return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
   }
   #isStopped() {
     return this.#stop.signal.aborted;
@@ -2892,12 +2965,34 @@ class LiveMirror {
       throw abortError(this.#stop.signal);
     if (this.#error !== undefined)
       throw this.#error;
-    Promise.all([this.#follow(source), this.#check()]).catch((error) => this.#fail(error));
+    this.#runSessions(source);
+  }
+  async #runSessions(first) {
+    for (let source = first;!this.#isStopped(); source = null) {
+      const session = this.#session;
+      const fail = (error) => this.#fail(error, session);
+      const forget = onAbort(this.#connection.replaced, () => session.abort());
+      await Promise.all([this.#follow(source).catch(fail), this.#check().catch(fail)]);
+      forget();
+      if (!this.#isStopped())
+        await this.#startOver();
+    }
+  }
+  async #startOver() {
+    if (this.#reached > 0)
+      warn(`${this.#name} starts over, because a restored or different cluster has answered`);
+    this.#session = following(this.#stop.signal);
+    this.#watch = null;
+    this.#reached = 0;
+    this.#confirmed = NEVER;
+    this.#announce();
+    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#calls);
+    this.#connection = this.#connection.latest;
   }
   async #load() {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#revision;
+    const least = this.#reached;
     let request = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
     while (request !== null) {
       const page = await readPage(this.#connection, request, this.#calls);
@@ -2914,7 +3009,7 @@ class LiveMirror {
     return source;
   }
   async #follow(source) {
-    for (let failures = 0;!this.#isStopped(); failures++) {
+    for (let failures = 0;!this.#session.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
         this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
@@ -2935,22 +3030,23 @@ class LiveMirror {
     }
   }
   #publish({ replica, revision }) {
-    if (this.#isStopped() || revision < this.#revision)
+    if (this.#session.signal.aborted || revision < this.#reached)
       return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
     if (this.#error !== undefined)
       return this.#announce();
     const hasChanges = replica.publish() || replica !== this.#replica;
     this.#replica = replica;
+    this.#reached = revision;
     this.#revision = revision;
     this.#announce(hasChanges);
   }
   async #check() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmed;!this.#isStopped(); ) {
+    for (let began = this.#confirmed;!this.#session.signal.aborted; ) {
       await sleep(CHECK_MS - ageMs(began), this.#calls);
       began = now();
-      const least = this.#revision;
+      const least = this.#reached;
       const budget = this.#connection.budgetOf(this.#calls);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
       if (response === false)
@@ -2969,32 +3065,35 @@ class LiveMirror {
   #trackTouch() {
     clearTimeout(this.#expiry);
     const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
-    if (remainingMs > 0 && !this.#isStopped())
+    if (remainingMs > 0 && !this.#session.signal.aborted)
       this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
     this.#announce();
   }
   async #reach(revision, budget) {
+    const session = this.#session;
     let movedMs = performance.now();
-    for (let waits = 1;this.#revision < revision; waits++) {
+    for (let waits = 1;this.#reached < revision || session !== this.#session; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
         throw this.#error ?? abortError(this.#stop.signal);
+      if (session.signal.aborted)
+        throw new KvError("clusterChanged", `the cluster was restored or replaced before the mirror had revision ${revision}`);
       if (leftMs(budget) === 0)
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
-      const before = this.#revision;
+      const before = this.#reached;
       if (waits > 1)
         this.#askForProgress(performance.now() - movedMs > CHECK_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
       await this.#wait(revision, { ...budget, deadline });
-      if (this.#revision > before)
+      if (this.#reached > before)
         movedMs = performance.now();
     }
   }
   async #wait(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#revision >= revision || this.#isStopped())
+      if (this.#reached >= revision || this.#session.signal.aborted)
         wake?.();
     };
     this.#waiters.add(waiter);
@@ -3004,6 +3103,7 @@ class LiveMirror {
   async #askForProgress(isOverdue) {
     if (this.#isAsking || this.#watch === null || this.#error !== undefined)
       return;
+    const session = this.#session;
     this.#isAsking = true;
     try {
       const isAsked = await this.#watch.askForProgress();
@@ -3012,32 +3112,36 @@ class LiveMirror {
         await this.#scan().catch(falseIfPassing);
       await sleep(ASKING.firstMs, this.#calls);
     } catch (error) {
-      this.#fail(error);
+      this.#fail(error, session);
     }
     this.#isAsking = false;
   }
   async #scan() {
-    const before = this.#revision;
+    const before = this.#reached;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
     this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#revision !== before || this.#error !== undefined || this.#watch === null)
+    if (!isUnchanged || this.#reached !== before || this.#error !== undefined || this.#watch === null)
       return;
-    this.#revision = Math.max(before, revisionOf(response));
+    this.#reached = Math.max(before, revisionOf(response));
+    this.#revision = this.#reached;
     this.#announce();
   }
-  #fail(error) {
-    if (this.#isStopped())
+  #fail(error, session) {
+    if (hasCode(error, "clusterChanged"))
+      session.abort();
+    if (session.signal.aborted)
       return;
     this.#setError(error);
     this.#stop.abort();
   }
   #setError(error) {
-    if (error !== undefined && error.code !== this.#error?.code && this.#revision > 0)
-      warn(`a mirror stays at revision ${this.#revision}: ${error.message}`);
+    const isNew = error?.code !== this.#error?.code || error?.key !== this.#error?.key;
+    if (error !== undefined && isNew && this.#revision > 0)
+      warn(`${this.#name} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
   #announce(hasChanges = false) {
@@ -3065,16 +3169,13 @@ async function callSafely(callback) {
     warn(`a callback of a mirror has failed: ${describeError(error)}`);
   }
 }
-function warn(message) {
-  process.emitWarning(message, "RaftKvWarning");
-}
 
 // src/sdk/update.ts
 var CONFLICTS = { firstMs: 2, maxMs: 50 };
 var MAX_COMPARED_BYTES = 256 * 1024;
 var MAX_COMPARED_KEYS = 63;
-function newUpdate(connection, codec) {
-  const ends = new Map;
+function newUpdate(connection, codec, turns) {
+  const view = turns.addView();
   const inTurn = (given, change, options) => {
     requireOptions(options, "guard");
     const keys = Array.from(given, keyOf);
@@ -3084,15 +3185,7 @@ function newUpdate(connection, codec) {
       throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length)
       throw invalidArgument("the keys of an update must differ");
-    const updated = within(Promise.all(names.map((name) => ends.get(name))), budget).then(() => update({ connection, codec, keys, guard: options.guard, budget }, change));
-    const ended = within(updated, budget).catch(() => {}).finally(() => {
-      for (const name of names)
-        if (ends.get(name) === ended)
-          ends.delete(name);
-    });
-    for (const name of names)
-      ends.set(name, ended);
-    return updated;
+    return turns.take(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
   };
   return async (keys, change, options = {}) => {
     if (typeof change !== "function")
@@ -3167,7 +3260,7 @@ async function inTime(connection, budget, work) {
 }
 
 // src/sdk/store.ts
-function newStore(connection, codec, holdings) {
+function newStore(connection, codec, holdings, turns) {
   const store = {
     async get(key, options = {}) {
       requireOptions(options, "revision");
@@ -3196,7 +3289,7 @@ function newStore(connection, codec, holdings) {
         deleted: Number(response.responses[0]?.response_delete_range?.deleted)
       };
     },
-    update: newUpdate(connection, codec),
+    update: newUpdate(connection, codec, turns),
     async transaction(transaction, options = {}) {
       requireOptions(options, "guard");
       const budget = connection.budgetOf(options);
@@ -3229,10 +3322,59 @@ function newStore(connection, codec, holdings) {
   };
 }
 
+// src/sdk/turns.ts
+var import_node_async_hooks2 = require("node:async_hooks");
+var MAX_FUNCTION_MS = 2500;
+
+class Turns {
+  #ends = new Map;
+  #open = new Set;
+  #enclosing = new import_node_async_hooks2.AsyncLocalStorage;
+  #views = 0;
+  addView() {
+    return ++this.#views;
+  }
+  async take(view, keys, budget, update) {
+    const outer = this.#enclosing.getStore();
+    const turn = { depth: outer !== undefined && this.#open.has(outer) ? outer.depth + 1 : 0 };
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.depth}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.depth}/${key}`));
+    let overdue;
+    this.#open.add(turn);
+    try {
+      await within(Promise.all([inClient.earlier, inView.earlier]), budget);
+      return await update(async (change) => {
+        overdue = setTimeout(inClient.leave, MAX_FUNCTION_MS).unref();
+        const result = await this.#enclosing.run(turn, change);
+        clearTimeout(overdue);
+        return result;
+      });
+    } finally {
+      clearTimeout(overdue);
+      inClient.leave();
+      inView.leave();
+      this.#open.delete(turn);
+      if (this.#open.size === 0)
+        this.#enclosing.disable();
+    }
+  }
+  #enqueue(queues) {
+    const earlier = Promise.all(queues.map((queue) => this.#ends.get(queue)));
+    let resolveLeft;
+    const left = new Promise((resolve) => resolveLeft = resolve);
+    for (const queue of queues) {
+      const end = Promise.all([this.#ends.get(queue), left]).then(() => this.#ends.get(queue) === end && this.#ends.delete(queue));
+      this.#ends.set(queue, end);
+    }
+    return { earlier, leave: () => resolveLeft?.() };
+  }
+}
+
 // src/sdk/client.ts
 function newClient(connection) {
   const holdings = new Holdings(connection);
   const { closing } = holdings;
+  const turns = new Turns;
   const contenderOf = (name, value, { ttl }) => {
     requireName(name);
     return { connection, name, value, newLease: (budget) => holdings.newLease(ttl, budget) };
@@ -3260,12 +3402,14 @@ function newClient(connection) {
   };
   const close = async (options) => holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
   return {
-    ...newStore(connection, TEXT, holdings),
-    bytes: newStore(connection, BYTES, holdings),
-    json: (schema) => newStore(connection, jsonCodec(schema), holdings),
+    ...newStore(connection, TEXT, holdings, turns),
+    bytes: newStore(connection, BYTES, holdings, turns),
+    json: (schema) => newStore(connection, jsonCodec(schema), holdings, turns),
     async lease(options = {}) {
       requireOptions(options, "ttl");
-      return holdings.newLease(options.ttl, connection.budgetOf(options));
+      const lease = await holdings.newLease(options.ttl, connection.budgetOf(options));
+      onAbort(lease.lost, () => warn(lease.lost.reason.message));
+      return lease;
     },
     async register(key, value, options = {}) {
       requireOptions(options, "ttl");
@@ -3274,7 +3418,7 @@ function newClient(connection) {
         connection,
         key: keyOf(key),
         value: bytesOf(value, "a value"),
-        newLease: (budget) => holdings.newLease(ttl, budget)
+        newLease: (budget, current) => holdings.newLease(ttl, budget, current)
       }, connection.budgetOf(options));
     },
     lock: (name, options) => campaign(name, "", options),
@@ -3719,6 +3863,30 @@ class Endpoint {
   }
 }
 
+// src/calling/replacement.ts
+var PATIENCE_MS = 5000;
+
+class Replacement {
+  #addresses;
+  memberAddresses = new Set;
+  #foreignSinceMs = new Map;
+  constructor(addresses) {
+    this.#addresses = addresses;
+  }
+  recordOwn(address) {
+    this.memberAddresses.add(address);
+    if (this.#foreignSinceMs.size > 0)
+      this.#foreignSinceMs.clear();
+  }
+  recordForeign(address, nowMs) {
+    const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
+    this.#foreignSinceMs.set(address, sinceMs);
+    if (!this.memberAddresses.has(address))
+      return false;
+    return nowMs - sinceMs >= PATIENCE_MS || this.#addresses.every((each) => this.#foreignSinceMs.has(each));
+  }
+}
+
 // src/calling/write-ids.ts
 var import_node_crypto = require("node:crypto");
 class WriteIds {
@@ -3754,6 +3922,7 @@ var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
 class Connection {
   startingWatches = new Set;
   #settings;
+  #dialing;
   #login;
   #authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   #closing = new AbortController;
@@ -3770,14 +3939,26 @@ class Connection {
   #revision = 0;
   #clusterId;
   #verified = null;
+  #replacement;
+  #replaced = new AbortController;
+  #successor = null;
+  #needsLogin = false;
   constructor(settings) {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
-    this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
+    this.#settings = settings;
+    this.#replacement = new Replacement(settings.addresses);
+    this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
   get closed() {
     return this.#closing.signal;
+  }
+  get replaced() {
+    return this.#replaced.signal;
+  }
+  get latest() {
+    return this.#successor?.latest ?? this;
   }
   get endpoint() {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
@@ -3814,16 +3995,20 @@ class Connection {
   }
   async logIn() {
     await this.#login?.logIn(this.#authenticate);
+    this.#needsLogin = false;
   }
   async requireOneCluster() {
     const { addresses } = this.#settings;
     if (addresses.length === 1 || this.#endpoint?.isRaftKv !== true)
       return;
-    const endpoints = addresses.map((address) => new Endpoint(this.#settings, address, PROBE.firstMs));
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
     await Promise.allSettled(endpoints.map((each) => each.open(this.closed).then(() => each.abandon())));
     const byScope = new Map(endpoints.flatMap(({ retryScope, address }) => retryScope === undefined ? [] : [[retryScope, address]]));
     if (byScope.size > 1)
       throw new KvError("invalidArgument", `${[...byScope.values()].join(" and ")} belong to different clusters`);
+    for (const { address, retryScope } of endpoints)
+      if (retryScope !== undefined)
+        this.#replacement.recordOwn(address);
   }
   close() {
     this.#closing.abort(new KvError("closed", "the client is closed"));
@@ -3831,6 +4016,8 @@ class Connection {
   }
   async #call(rpc, request, budget, write) {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    if (login !== null && this.#needsLogin)
+      await within(this.logIn(), budget);
     const call = {
       budget,
       login,
@@ -3899,8 +4086,11 @@ class Connection {
   #retry(call, { error, remedy }, write) {
     const { budget, foreign } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
-    if (error.code === "clusterChanged")
+    if (error.code === "clusterChanged") {
+      if (this.#successor !== null && foreign.includes(endpoint.address))
+        throw error;
       foreign.push(endpoint.address);
+    }
     if (this.#settings.addresses.every((address) => foreign.includes(address)))
       throw error;
     this.#requireTime(budget, error);
@@ -3960,7 +4150,28 @@ class Connection {
     if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
     this.#verified = clusterId === this.#clusterId ? endpoint : null;
+    this.#trackReplacement(endpoint.address, clusterId);
     return this.#verified !== null;
+  }
+  #trackReplacement(address, clusterId) {
+    if (clusterId === this.#clusterId) {
+      this.#replacement.recordOwn(address);
+      if (this.#successor !== null)
+        this.#replaced = new AbortController;
+      this.#successor = null;
+    } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
+      const successor = new Connection({
+        ...this.#settings,
+        first: this.#settings.addresses.indexOf(address)
+      });
+      successor.#clusterId = clusterId;
+      successor.#needsLogin = true;
+      for (const each of this.#replacement.memberAddresses)
+        successor.#replacement.recordOwn(each);
+      onAbort(this.closed, () => successor.close());
+      this.#successor = successor;
+      this.#replaced.abort();
+    }
   }
   async #awaitScope(write, endpoint, budget) {
     await within(endpoint.askForScope(), budget);
@@ -3987,7 +4198,8 @@ class Connection {
     if (leftMs(budget) >= 1)
       return;
     const why = last?.message ?? `no answer from ${this.#settings.addresses.join(", ")}`;
-    throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : "unavailable", `timed out: ${why}`, {
+    const code = this.#successor === null ? "unavailable" : "clusterChanged";
+    throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause
     });
   }
@@ -4003,7 +4215,7 @@ class Connection {
       this.#openedMs = performance.now();
       const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
       const dials = this.#dials++;
-      const endpoint = new Endpoint(this.#settings, addresses[(this.#first + dials) % addresses.length] ?? "", probeMs, Math.floor(dials / addresses.length));
+      const endpoint = new Endpoint(this.#dialing, addresses[(this.#first + dials) % addresses.length] ?? "", probeMs, Math.floor(dials / addresses.length));
       await endpoint.open(this.closed);
       if (this.closed.aborted)
         endpoint.abandon();

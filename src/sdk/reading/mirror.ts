@@ -1,6 +1,7 @@
 /**
  * A local map that is always the store's state at one revision. One loop lists the keys and follows a watch. Another one proves that the map is
  * current, because a quiet watch looks like a dead one: it reads the store's revision linearizably, and waits until the map has reached it.
+ * Both loops belong to a session. A restore ends the session, and the next one begins with a new list.
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
@@ -11,6 +12,7 @@ import { KvError, hasCode, invalidArgument } from "../../calling/errors.ts";
 import { RPCS, revisionOf } from "../../calling/rpcs.ts";
 import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
+import { warn } from "../warning.ts";
 import { Watch, clusterChanged, falseIfPassing } from "../watch.ts";
 import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
 import { Replica } from "./replica.ts";
@@ -19,6 +21,7 @@ const CHECK_MS = 1000;
 /** Long enough for a check and a change of the leader. */
 const TOUCH_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
+const START_OVER_MS = 100;
 const ASKING: Backoff = { firstMs: 4, maxMs: 250 };
 /** So many lists in a row may lose their revision to a compaction before `open` gives up. */
 const MAX_FIRST_LISTS = 10;
@@ -31,6 +34,8 @@ interface Moment {
   readonly wallMs: number;
 }
 
+const NEVER: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
+
 /** A list, and the changes that have followed it. */
 interface Source<Value> {
   readonly replica: Replica<Value>;
@@ -39,22 +44,25 @@ interface Source<Value> {
 }
 
 export class LiveMirror<Value> implements Mirror<Value> {
-  readonly #connection: Connection;
+  #connection: Connection;
   readonly #range: Range;
+  readonly #name: string;
   readonly #codec: Codec<Value, never>;
   readonly #onInvalid: MirrorOptions["onInvalid"];
   readonly #stop: AbortController;
-  /** The options of the mirror's own calls. */
-  readonly #calls: CallOptions;
+  #session: AbortController;
+  readonly #timeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
   /** Of pending calls of `reach`. */
   readonly #waiters = new Set<() => void>();
   #replica: Replica<Value>;
   #revision = 0;
+  /** As `#revision`, but 0 while the map is that of an earlier session. */
+  #reached = 0;
   #error: KvError | undefined;
   #watch: Watch | null = null;
   /** The map has every write that was acknowledged before this moment. */
-  #confirmed: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
+  #confirmed = NEVER;
   #expiry: ReturnType<typeof setTimeout> | undefined;
   /** What the listeners last saw. */
   #announced: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
@@ -64,11 +72,13 @@ export class LiveMirror<Value> implements Mirror<Value> {
   private constructor(connection: Connection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
     this.#range = rangeOf(options);
+    this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
     this.#stop = following(connection.closed);
-    this.#calls = { timeoutMs: options.timeoutMs, signal: this.#stop.signal };
+    this.#session = following(this.#stop.signal);
+    this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stop.signal, () => {
       clearTimeout(this.#expiry);
       this.#announce();
@@ -110,7 +120,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   get isInTouch(): boolean {
-    return !this.#isStopped() && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
   }
 
   get size(): number {
@@ -163,7 +173,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async reach(revision: number, options: CallOptions = {}): Promise<void> {
     requireOptions(options);
     if (integerOf(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
-    const timeoutMs = options.timeoutMs ?? this.#calls.timeoutMs;
+    const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
     await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
   }
 
@@ -171,6 +181,11 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  /** The options of the mirror's own calls. */
+  get #calls(): CallOptions {
+    return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
   }
 
   #isStopped(): boolean {
@@ -190,14 +205,37 @@ export class LiveMirror<Value> implements Mirror<Value> {
       });
     if (this.#isStopped()) throw abortError(this.#stop.signal);
     if (this.#error !== undefined) throw this.#error;
-    Promise.all([this.#follow(source), this.#check()]).catch((error: KvError) => this.#fail(error));
+    void this.#runSessions(source);
+  }
+
+  async #runSessions(first: Source<Value>): Promise<void> {
+    for (let source: Source<Value> | null = first; !this.#isStopped(); source = null) {
+      const session = this.#session;
+      const fail = (error: KvError): void => this.#fail(error, session);
+      const forget = onAbort(this.#connection.replaced, () => session.abort());
+      await Promise.all([this.#follow(source).catch(fail), this.#check().catch(fail)]);
+      forget();
+      if (!this.#isStopped()) await this.#startOver();
+    }
+  }
+
+  async #startOver(): Promise<void> {
+    if (this.#reached > 0)
+      warn(`${this.#name} starts over, because a restored or different cluster has answered`);
+    this.#session = following(this.#stop.signal);
+    this.#watch = null;
+    this.#reached = 0;
+    this.#confirmed = NEVER;
+    this.#announce();
+    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#calls);
+    this.#connection = this.#connection.latest;
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
   async #load(): Promise<Source<Value>> {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#revision;
+    const least = this.#reached;
     let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
     while (request !== null) {
       const page = await readPage(this.#connection, request, this.#calls);
@@ -213,7 +251,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   async #follow(source: Source<Value> | null): Promise<void> {
-    for (let failures = 0; !this.#isStopped(); failures++) {
+    for (let failures = 0; !this.#session.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
         this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
@@ -235,21 +273,22 @@ export class LiveMirror<Value> implements Mirror<Value> {
   /** Shows readers what is staged. Without `onInvalid`, they keep the last revision at which all values were valid. */
   #publish({ replica, revision }: Source<Value>): void {
     // After a scan, the watch can still deliver keys that came and went before the map's revision.
-    if (this.#isStopped() || revision < this.#revision) return;
+    if (this.#session.signal.aborted || revision < this.#reached) return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
     if (this.#error !== undefined) return this.#announce();
     const hasChanges = replica.publish() || replica !== this.#replica;
     this.#replica = replica;
+    this.#reached = revision;
     this.#revision = revision;
     this.#announce(hasChanges);
   }
 
   async #check(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmed; !this.#isStopped();) {
+    for (let began = this.#confirmed; !this.#session.signal.aborted;) {
       await sleep(CHECK_MS - ageMs(began), this.#calls);
       began = now();
-      const least = this.#revision;
+      const least = this.#reached;
       const budget = this.#connection.budgetOf(this.#calls);
       const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
       if (response === false) continue;
@@ -267,26 +306,32 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #trackTouch(): void {
     clearTimeout(this.#expiry);
     const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
-    if (remainingMs > 0 && !this.#isStopped())
+    if (remainingMs > 0 && !this.#session.signal.aborted)
       this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
     this.#announce();
   }
 
   async #reach(revision: number, budget: Budget): Promise<void> {
+    const session = this.#session;
     let movedMs = performance.now();
-    for (let waits = 1; this.#revision < revision; waits++) {
+    for (let waits = 1; this.#reached < revision || session !== this.#session; waits++) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
       if (this.#isStopped()) throw this.#error ?? abortError(this.#stop.signal);
+      if (session.signal.aborted)
+        throw new KvError(
+          "clusterChanged",
+          `the cluster was restored or replaced before the mirror had revision ${revision}`,
+        );
       if (leftMs(budget) === 0)
         throw (
           this.#error ??
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
         );
-      const before = this.#revision;
+      const before = this.#reached;
       if (waits > 1) void this.#askForProgress(performance.now() - movedMs > CHECK_MS);
       const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
       await this.#wait(revision, { ...budget, deadline });
-      if (this.#revision > before) movedMs = performance.now();
+      if (this.#reached > before) movedMs = performance.now();
     }
   }
 
@@ -294,7 +339,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   async #wait(revision: number, budget: Budget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#revision >= revision || this.#isStopped()) wake?.();
+      if (this.#reached >= revision || this.#session.signal.aborted) wake?.();
     };
     this.#waiters.add(waiter);
     await within(new Promise<void>((resolve) => (wake = resolve)), budget);
@@ -304,6 +349,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   /** Writes outside the prefix raise the revision without an event. `isOverdue`: requests for progress get no answer, as behind etcd's proxy. */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isAsking || this.#watch === null || this.#error !== undefined) return;
+    const session = this.#session;
     this.#isAsking = true;
     try {
       const isAsked = await this.#watch.askForProgress();
@@ -311,14 +357,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
       if (needsScan && performance.now() >= this.#nextScanMs) await this.#scan().catch(falseIfPassing);
       await sleep(ASKING.firstMs, this.#calls);
     } catch (error) {
-      this.#fail(error as KvError);
+      this.#fail(error as KvError, session);
     }
     this.#isAsking = false;
   }
 
   /** Moves to the store's revision if no key is newer than the map, and none is missing. */
   async #scan(): Promise<void> {
-    const before = this.#revision;
+    const before = this.#reached;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
@@ -326,22 +372,24 @@ export class LiveMirror<Value> implements Mirror<Value> {
     // The time may include an outage.
     this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#revision !== before || this.#error !== undefined || this.#watch === null)
-      return;
-    this.#revision = Math.max(before, revisionOf(response));
+    if (!isUnchanged || this.#reached !== before || this.#error !== undefined || this.#watch === null) return;
+    this.#reached = Math.max(before, revisionOf(response));
+    this.#revision = this.#reached;
     this.#announce();
   }
 
-  #fail(error: KvError): void {
-    if (this.#isStopped()) return;
+  #fail(error: KvError, session: AbortController): void {
+    if (hasCode(error, "clusterChanged")) session.abort();
+    if (session.signal.aborted) return;
     this.#setError(error);
     this.#stop.abort();
   }
 
   /** A program that never reads `error` must not go on with old values unnoticed. */
   #setError(error: KvError | undefined): void {
-    if (error !== undefined && error.code !== this.#error?.code && this.#revision > 0)
-      warn(`a mirror stays at revision ${this.#revision}: ${error.message}`);
+    const isNew = error?.code !== this.#error?.code || error?.key !== this.#error?.key;
+    if (error !== undefined && isNew && this.#revision > 0)
+      warn(`${this.#name} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
 
@@ -371,8 +419,4 @@ async function callSafely(callback: () => unknown): Promise<void> {
   } catch (error) {
     warn(`a callback of a mirror has failed: ${describeError(error)}`);
   }
-}
-
-function warn(message: string): void {
-  process.emitWarning(message, "RaftKvWarning");
 }

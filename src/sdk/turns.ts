@@ -1,0 +1,77 @@
+/**
+ * Queues the updates of one client by key, because at most one of several concurrent updates could succeed. The queues only save retries:
+ * an update is also atomic out of turn.
+ *
+ * An update joins the queues of all its keys at once, and waits only for earlier ones. An update that the function of another one starts
+ * has separate queues, one level deeper. So no wait forms a cycle.
+ */
+import { AsyncLocalStorage } from "node:async_hooks";
+import { within, type Budget } from "../calling/budget.ts";
+
+/** A function can also await a later update that it has not started. So it holds up other views only this long, which leaves time for a retry. */
+const MAX_FUNCTION_MS = 2500;
+
+/** Calls the program's function of an update. */
+type CallFunction = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
+
+interface Turn {
+  readonly depth: number;
+}
+
+export class Turns {
+  /** The end of the last turn in each queue. */
+  readonly #ends = new Map<string, Promise<unknown>>();
+  readonly #open = new Set<Turn>();
+  readonly #enclosing = new AsyncLocalStorage<Turn>();
+  #views = 0;
+
+  /** Returns the id of a new view. Within one view, even slow functions keep their turn. */
+  addView(): number {
+    return ++this.#views;
+  }
+
+  /** Runs `update` when it is its turn at all keys, or when the budget has ended. */
+  async take<Result>(
+    view: number,
+    keys: readonly string[],
+    budget: Budget,
+    update: (call: CallFunction) => Promise<Result>,
+  ): Promise<Result> {
+    const outer = this.#enclosing.getStore();
+    const turn = { depth: outer !== undefined && this.#open.has(outer) ? outer.depth + 1 : 0 };
+    const inClient = this.#enqueue(keys.map((key) => `all/${turn.depth}/${key}`));
+    const inView = this.#enqueue(keys.map((key) => `${view}/${turn.depth}/${key}`));
+    let overdue: ReturnType<typeof setTimeout> | undefined;
+    this.#open.add(turn);
+    try {
+      await within(Promise.all([inClient.earlier, inView.earlier]), budget);
+      return await update(async (change) => {
+        overdue = setTimeout(inClient.leave, MAX_FUNCTION_MS).unref();
+        const result = await this.#enclosing.run(turn, change);
+        clearTimeout(overdue);
+        return result;
+      });
+    } finally {
+      clearTimeout(overdue);
+      inClient.leave();
+      inView.leave();
+      this.#open.delete(turn);
+      // On Node.js 20, an enabled storage slows down every promise of the process.
+      if (this.#open.size === 0) this.#enclosing.disable();
+    }
+  }
+
+  #enqueue(queues: readonly string[]): { readonly earlier: Promise<unknown>; readonly leave: () => void } {
+    const earlier = Promise.all(queues.map((queue) => this.#ends.get(queue)));
+    let resolveLeft: (() => void) | undefined;
+    const left = new Promise<void>((resolve) => (resolveLeft = resolve));
+    for (const queue of queues) {
+      // An update that gives up its wait must not let the next one overtake.
+      const end: Promise<unknown> = Promise.all([this.#ends.get(queue), left]).then(
+        () => this.#ends.get(queue) === end && this.#ends.delete(queue),
+      );
+      this.#ends.set(queue, end);
+    }
+    return { earlier, leave: () => resolveLeft?.() };
+  }
+}
