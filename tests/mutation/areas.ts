@@ -61,6 +61,25 @@ const AREAS: Readonly<Record<string, Area>> = {
       "engine/kv/state/kv-state-loader",
     ],
   },
+  access: {
+    sources: [
+      "src/auth/{guard,known-users,rights,stale-users,tokens}.ts",
+      "src/engine/kv/auth/{auth-state,needs,permission}.ts",
+      "src/server/client-gate.ts",
+      "src/server/membership/users-watch.ts",
+    ],
+    tests: [
+      "auth/*",
+      "engine/kv/auth/*",
+      "server/client-gate",
+      "server/membership/users-watch",
+      "standby/users",
+    ],
+  },
+  takeover: {
+    sources: ["src/standby/takeover/*.ts", "src/standby/users.ts"],
+    tests: ["standby/takeover/*", "standby/{users,agent,stories}"],
+  },
   raft: { sources: ["src/engine/raft/*.ts"], tests: ["engine/raft/*", "scenarios/*"] },
   engine: { sources: ["src/engine/**/*.ts"], tests: ["engine/FOLDER/**/*"] },
 };
