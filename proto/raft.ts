@@ -1094,6 +1094,7 @@ export interface StandbyState {
   readonly revision: number;
   readonly compactedRevision: number;
   readonly timeMs: number;
+  readonly awaitedRole?: string;
 }
 
 export interface ReadStandbyArgs {

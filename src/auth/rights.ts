@@ -23,6 +23,8 @@ import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/needs.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
+import { etcdError, STALE_USERS } from "../net/wire/etcd-errors.ts";
+import { servesOnlyRoot } from "./stale-users.ts";
 
 /** Returns what a call of this user needs. It is called when the store has its latest state. */
 export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
@@ -64,17 +66,18 @@ const NOBODY = "";
 export class Rights {
   readonly #guard: Guard;
   readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
-  readonly #machine: Pick<StateReader, "appliedIndex" | "store">;
+  readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
   readonly #users: Users;
   /** The users and roles that the listeners know. */
   #known: AuthState;
+  #wasOnlyForRoot = false;
   readonly #listeners = new Set<() => void>();
   #isCatchingUp: boolean;
 
   constructor(
     guard: Guard,
     node: Pick<Node, "status" | "read" | "rightsIndex">,
-    machine: Pick<StateReader, "appliedIndex" | "store">,
+    machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">,
     users: Users,
   ) {
     this.#guard = guard;
@@ -98,7 +101,9 @@ export class Rights {
    * Returns why a caller that was checked before may not go on; null: it may. A new password ends what clients with the old one do.
    */
   refusalOf(holder: Holder, needs: RequiredPermissions): GrpcError | null {
-    if (this.#permits(holder, needs)) return null;
+    const verdict = this.#verdictOn(holder, needs);
+    if (verdict === "permitted") return null;
+    if (verdict === "stale") return etcdError(STALE_USERS);
     const { call, identity } = holder;
     // The guard has not identified a caller from before authentication was enabled, which may have a certificate or the secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
@@ -120,7 +125,8 @@ export class Rights {
     if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
     if (!this.isEnabled) return true;
     const identity = identityOf(call);
-    return this.#permits({ call, identity, passwordRevision: this.#passwordRevisionOf(identity) }, needs);
+    const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
+    return this.#verdictOn(holder, needs) === "permitted";
   }
 
   /** Returns the name under which the writes of a caller are recorded; "" if it is no user. */
@@ -143,6 +149,7 @@ export class Rights {
     const identity = identityOf(call);
     const user = identity.kind === "user" ? identity.name : NOBODY;
     if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_SIGHT;
+    if (this.#isOnlyForRoot) throw etcdError(STALE_USERS);
     if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
@@ -187,7 +194,7 @@ export class Rights {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
 
-  /** Calls `listener` after each change of users and roles. Returns a function that ends that. */
+  /** Calls `listener` after each change of rights. Returns a function that ends that. */
   onChange(listener: () => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
@@ -196,7 +203,8 @@ export class Rights {
   /** Called when entries were applied, before watches get their changes. */
   applied(): void {
     this.#noteProgress();
-    if (this.#known === this.#users.auth) return;
+    if (this.#known === this.#users.auth && this.#wasOnlyForRoot === this.#isOnlyForRoot) return;
+    this.#wasOnlyForRoot = this.#isOnlyForRoot;
     this.#known = this.#users.auth;
     for (const listener of this.#listeners) listener();
   }
@@ -213,16 +221,24 @@ export class Rights {
     this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
   }
 
-  #permits({ identity, passwordRevision }: Holder, needs: RequiredPermissions): boolean {
+  get #isOnlyForRoot(): boolean {
+    return servesOnlyRoot(this.#machine.clusterInfo.standby);
+  }
+
+  #verdictOn(
+    { identity, passwordRevision }: Holder,
+    needs: RequiredPermissions,
+  ): "permitted" | "denied" | "stale" {
     const { auth } = this.#users;
-    if (!auth.isEnabled || identity.kind === "server") return true;
-    if (passwordRevision !== this.#passwordRevisionOf(identity)) return false;
+    if (!auth.isEnabled || identity.kind === "server") return "permitted";
+    if (passwordRevision !== this.#passwordRevisionOf(identity)) return "denied";
     const user = identity.kind === "user" ? identity.name : NOBODY;
-    if (auth.isRoot(user)) return true;
+    if (auth.isRoot(user)) return "permitted";
     for (const need of needs(user)) {
-      if (need === "root" || !auth.permits(user, need.access, need.range)) return false;
+      if (need === "root" || !auth.permits(user, need.access, need.range)) return "denied";
+      if (need.access === "read" && this.#isOnlyForRoot) return "stale";
     }
-    return true;
+    return "permitted";
   }
 
   #passwordRevisionOf(identity: Identity): number | null {

@@ -184,6 +184,7 @@ export function clusterProblems(
       ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, naming)),
     ];
   };
+  const standby = latest?.standby ?? latest?.takenOver;
   const problems = sorted([
     ...(leaderId === null ? [withoutLeader(situation, naming)] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
@@ -191,9 +192,7 @@ export function clusterProblems(
     ...archivesOf(members)
       .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),
-    ...(latest?.standby ? standbyProblems(latest.standby, flags) : []).map(({ kind, text }) =>
-      problem(kind, null, text),
-    ),
+    ...(standby ? standbyProblems(standby, flags) : []).map(({ kind, text }) => problem(kind, null, text)),
     ...versionProblems(servers, naming),
     ...members.flatMap(memberProblems),
   ]);

@@ -10,7 +10,7 @@ import { backlogBytes, hasSameLeader, positionOf } from "./calling/position.ts";
 import type { Task } from "./session.ts";
 import { snapshotWaitMs } from "./snapshot.ts";
 import { requireSource } from "./source.ts";
-import { copyUsers, doubtUsers, hasUsers } from "./users.ts";
+import { doubtUsers, hasUsers } from "./users.ts";
 
 const PARTED = "the source has another history than before, as after a restore";
 
@@ -64,7 +64,7 @@ async function continuing(connected: Connected): Promise<Alignment> {
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
   if (bytes > parts.source.budget.allowance.backlogBytes) return bySnapshot(connected, catchUp);
   // The users come first, so that a right that has been revoked shows nothing of the missed revisions.
-  return { start: own, prepare: (session) => copyUsers(session, "quick") };
+  return { start: own, prepare: (session) => session.copyUsers("quick") };
 }
 
 async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignment> {

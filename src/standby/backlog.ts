@@ -23,6 +23,8 @@ interface Batch {
 export class Backlog implements AsyncDisposable {
   readonly #parts: Pick<FollowParts, "stepBytes" | "createScratch">;
   readonly #batches: Batch[] = [];
+  /** The last batch at the time of `cut`. */
+  #closed: Batch | undefined;
   #file: ScratchFile | null = null;
 
   constructor(parts: Pick<FollowParts, "stepBytes" | "createScratch">) {
@@ -36,7 +38,7 @@ export class Backlog implements AsyncDisposable {
   /** One caller at a time. */
   async add(changes: Changes): Promise<void> {
     const [last, bytes] = [this.#batches.at(-1), bytesOf(changes)];
-    if (last !== undefined && last.bytes + bytes <= this.#parts.stepBytes) {
+    if (last !== undefined && last !== this.#closed && last.bytes + bytes <= this.#parts.stepBytes) {
       last.changes.push(changes);
       last.bytes += bytes;
       return;
@@ -44,6 +46,12 @@ export class Backlog implements AsyncDisposable {
     this.#batches.push({ changes: [changes], bytes, offset: null });
     if (last === undefined) await this[Symbol.asyncDispose]();
     else if (this.steps > BATCHES_IN_MEMORY) await this.#spill(last);
+  }
+
+  /** Returns how many steps have the revisions so far. Later revisions get steps of their own. */
+  cut(): number {
+    this.#closed = this.#batches.at(-1);
+    return this.steps;
   }
 
   take(): readonly Changes[] {

@@ -80,7 +80,9 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
     surplusEntries: position.index - position.revision,
     formerRevision: Math.max(claim.notes.formerRevision, claim.notes.sourceRevision),
   };
-  const ofUsers = keepsUsers ? {} : { usersDigest, usersMark, hasFrozenUsers: false, awaitsUsers: false };
+  const ofUsers = keepsUsers
+    ? { awaitsUsers: usersDigest !== claim.notes.usersDigest }
+    : { usersDigest, usersMark, hasFrozenUsers: false, awaitsUsers: false };
   await claim.step(
     { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
     { ...unproven, ...origin, ...ofUsers, currentMs },

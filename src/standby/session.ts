@@ -12,9 +12,10 @@ import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./callin
 import type { FollowParts } from "./parts.ts";
 import { memberPositionOf, positionOf } from "./calling/position.ts";
 import { WatchGuard } from "./calling/watch-guard.ts";
+import { checksRights, copyUsers, hasCurrentUsers, usersCheckRestMs, type Effort } from "./users.ts";
 
 const MEASURE_MS = 1000;
-/** Between two steps that are not full. Fewer steps cost the standby less. */
+/** Between two rounds of steps. Fewer steps cost the standby less. */
 const GATHER_MS = 20;
 
 export type Task = (session: Session) => Promise<void>;
@@ -27,6 +28,9 @@ export class Session implements Connected {
   readonly #backlog: Backlog;
   readonly #guard: WatchGuard;
   #received: Revision;
+  /** Whether the users are unchecked so far, or there is a sign of a change that the notes may lack. */
+  #doubtsUsers = true;
+  #lastUsersCopy: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
   constructor({ parts, source, claim }: Connected, start: Revision = claim.state.revision) {
@@ -44,7 +48,7 @@ export class Session implements Connected {
    * one does. Afterwards the link is closed, and no task takes another step.
    */
   async run(prepare: Task, ...others: readonly Task[]): Promise<void> {
-    await using backlog = this.#backlog;
+    await using _ = this.#backlog;
     const prepared = prepare(this);
     const later = [() => this.#apply(), () => this.#measureLag(), ...others];
     // A snapshot that is under way is finished even without the watch, so that it has not been asked for in vain.
@@ -53,17 +57,14 @@ export class Session implements Connected {
     try {
       await Promise.race(tasks);
     } catch (error) {
+      this.#doubtsUsers ||= expectedError(error).code === "permissionDenied";
       this.claim.note({ sessionFault: expectedError(error).message });
       throw error;
     } finally {
       this.#condition.end();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfExpected)));
-      // It may have the last copy of the source's last revisions.
-      const drain = async (): Promise<void> => {
-        while (backlog.steps > 0) await this.copy(backlog.take());
-      };
-      await drain().catch(nullIfExpected);
+      await this.#drain().catch(nullIfExpected);
     }
   }
 
@@ -89,7 +90,13 @@ export class Session implements Connected {
     return revision;
   }
 
-  /** Gives the standby those of the revisions that it lacks. */
+  /** Calls `copyUsers` after the calls before, so that an older snapshot never ends the wait for a newer change. */
+  copyUsers(effort: Effort): Promise<void> {
+    this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, effort));
+    return this.#lastUsersCopy;
+  }
+
+  /** Gives the standby those of the revisions that it lacks. The caller has checked the users (Y7). */
   async copy(batch: readonly Changes[]): Promise<void> {
     const { claim } = this;
     const lacking = batch.filter(({ revision }) => revision > claim.state.revision);
@@ -138,11 +145,33 @@ export class Session implements Connected {
   }
 
   async #apply(): Promise<void> {
+    const { clock } = this.parts;
+    this.#doubtsUsers = false;
     for (;;) {
       await this.#until(() => this.#backlog.steps > 0);
-      await this.copy(this.#backlog.take());
-      if (this.#backlog.steps < 2) await this.pause(GATHER_MS);
+      const startMs = clock.nowMs();
+      const steps = this.#backlog.cut();
+      this.#doubtsUsers = !(await hasCurrentUsers(this));
+      if (this.#doubtsUsers) await this.copyUsers("quick");
+      this.#doubtsUsers = false;
+      for (let step = 0; step < steps; step++) await this.copy(this.#backlog.take());
+      await this.pause(Math.max(GATHER_MS, startMs + usersCheckRestMs(this) - clock.nowMs()));
     }
+  }
+
+  /**
+   * The backlog may have the last copy of the source's last revisions, but the source can no longer be asked about its users. They count as
+   * unchanged without a sign of a change: otherwise each source that fails under load would leave a standby that serves only root.
+   */
+  async #drain(): Promise<void> {
+    const { claim } = this;
+    if (this.#backlog.steps === 0 || this.#received <= claim.state.revision) return;
+    if (this.#doubtsUsers || claim.notes.awaitsUsers) {
+      if (!(await checksRights(claim.standby))) return;
+      // In a step of its own, because members serve the revisions of a step before they have its notes.
+      await claim.save({ awaitsUsers: true });
+    }
+    while (this.#backlog.steps > 0) await this.copy(this.#backlog.take());
   }
 
   /** Its reads also end the session at a member that has lost its leader. */

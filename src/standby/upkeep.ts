@@ -8,7 +8,7 @@ import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import type { Session } from "./session.ts";
 import { readLimits } from "./source.ts";
-import { copyUsers, endFence } from "./users.ts";
+import { endFence } from "./users.ts";
 
 const LEASES_MS = 1000;
 /** The TTLs of so many leases are asked for in every round. */
@@ -64,7 +64,7 @@ export async function keepLeases(session: Session): Promise<void> {
 }
 
 export function keepUsers(session: Session): Promise<void> {
-  return repeat(session, USERS_MS, (isThorough) => copyUsers(session, isThorough ? "thorough" : "quick"));
+  return repeat(session, USERS_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
 }
 
 /** SOURCE may name only some members, and the source is lost only when all are. */

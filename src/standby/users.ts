@@ -3,7 +3,7 @@
  * and only a snapshot has the hashes of their passwords.
  */
 import { rpc } from "../calling/rpcs.ts";
-import { asksForLogin, USER_LIST, type Callee } from "./calling/calls.ts";
+import { asksForLogin, latestRevision, USER_LIST, type Callee } from "./calling/calls.ts";
 import type { Link, Side } from "./calling/link.ts";
 import type { Connected, Looking } from "./claim.ts";
 import { hasOnlyMembersFrom } from "./members.ts";
@@ -21,6 +21,11 @@ const SAFE_FENCE_MINOR = 6;
 const NEVER_CHANGED = 1;
 /** Before a mark that only a snapshot can confirm. */
 const DOUBTED = "doubted ";
+
+/** etcd renders all its metrics for each request, in about 5 ms. */
+const METRICS_REST_MS = 400;
+/** The budget has one log entry a second, and `keepUsers` takes every other one. */
+const LOGGED_REST_MS = 2000;
 
 export const FROZEN_USERS =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
@@ -60,29 +65,77 @@ export function doubtUsers({ claim }: Connected): void {
     claim.note({ usersMark: DOUBTED + usersMark });
 }
 
+/** etcd serves anonymous reads only without authentication, and then its users do not count. */
+function isOpenToAll({ source, claim }: Connected): boolean {
+  return !source.isRaftKv && source.isAnonymous && !claim.notes.usersMark.includes("true");
+}
+
+/** Returns the least time between two calls of `hasCurrentUsers`. */
+export function usersCheckRestMs(connected: Connected): number {
+  const { parts, source } = connected;
+  if (source.isRaftKv || isOpenToAll(connected) || !parts.source.budget.isRationed) return 0;
+  return source.hasMetrics ? METRICS_REST_MS : LOGGED_REST_MS;
+}
+
+/** Resolves to whether nothing shows that the source grants other rights than the standby. Rejects with RaftKvError. */
+export async function hasCurrentUsers(connected: Connected): Promise<boolean> {
+  if (isOpenToAll(connected)) {
+    // The link logs in if this read is refused.
+    await latestRevision(connected.source);
+    if (connected.source.isAnonymous) return true;
+  }
+  if (connected.claim.notes.awaitsUsers || connected.claim.notes.hasFrozenUsers) return false;
+  const mark = await usersMarkOf(connected);
+  return !(await showsChange(connected, mark));
+}
+
+async function showsChange({ source, claim }: Connected, mark: string | null): Promise<boolean> {
+  const copiedMark = claim.notes.usersMark.replace(DOUBTED, "");
+  if (mark !== null) return mark !== copiedMark;
+  const isEnabled = await asksForLogin(source);
+  // A mark that can no longer be read may hide a change.
+  return isEnabled !== (await checksRights(claim.standby)) || (isEnabled && copiedMark !== "");
+}
+
+/** If the source has no mark, "thorough" takes a snapshot of a source that is known to have users, and "final" of any. */
+export type Effort = "quick" | "thorough" | "final";
+
 /**
- * Copies the users if they have changed. If the source does not tell that cheaply, `effort` decides: "thorough" takes a snapshot of a source that
- * is known to have users, and "final" of any. Rejects with RaftKvError.
+ * Copies the users if they have changed, or else saves that the standby awaits them. Afterwards, it may get the revisions that had arrived
+ * before (Y7). One caller at a time. Rejects with RaftKvError.
  */
-export async function copyUsers(connected: Connected, effort: "quick" | "thorough" | "final"): Promise<void> {
+export async function copyUsers(connected: Connected, effort: Effort): Promise<void> {
   const { source, claim } = connected;
   if (claim.notes.hasFrozenUsers) return;
   const hadUsers = await hasUsers(claim.standby);
   const usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
-  if (usersMark === claim.notes.usersMark) return;
-  if (usersMark === null && effort !== "final") {
-    const isDue = hadUsers ? effort === "thorough" : await asksForLogin(source);
-    if (!isDue) return;
-  }
+  const awaitsUsers =
+    (usersMark === null && claim.notes.awaitsUsers) || (await showsChange(connected, usersMark));
   // First, because the download may fail.
-  if (usersMark !== null) await claim.save({}, { kind: "changed" });
-  if ((await snapshotWaitMs(connected, "users")) <= 0) {
+  if (awaitsUsers || claim.notes.awaitsUsers) await claim.save({ awaitsUsers }, { kind: "changed" });
+  if (usersMark === claim.notes.usersMark) return;
+  const isDue = awaitsUsers || effort === "final" || (hadUsers && effort === "thorough");
+  if (usersMark === null && !isDue) return;
+  if (usersMark !== null && claim.phase.name === "sealed") await claim.save({}, { kind: "changed" });
+  // A standby without authentication cannot tell root from other clients, so its keys wait instead.
+  const holdsKeys =
+    awaitsUsers &&
+    !(await checksRights(claim.standby)) &&
+    (usersMark?.startsWith("true") ?? (await asksForLogin(source)));
+  const waitMs = await snapshotWaitMs(connected, holdsKeys ? "keys" : "users");
+  if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(connected);
     await copyUsersFrom(connected, snapshot, usersMark ?? "");
     connected.parts.source.budget.snapshotUsed();
-  } else if (usersMark !== null && claim.notes.usersMark !== DOUBTED + usersMark) {
-    claim.note({ awaitsUsers: true });
+  } else if (holdsKeys) {
+    const wait = `the snapshot with its users, which comes in ${Math.ceil(waitMs / 1000)} s`;
+    throw source.failure(`it has enabled authentication, so new keys wait for ${wait}`);
   }
+}
+
+/** Resolves to whether authentication is enabled. */
+export async function checksRights(standby: Callee): Promise<boolean> {
+  return (await standby.call(AUTH_STATUS, {})).enabled;
 }
 
 /** `usersMark` was read before the snapshot. */
@@ -109,7 +162,7 @@ export async function fenceSuspendsRights(
   { parts, source }: Omit<Connected, "claim">,
   standby: Callee,
 ): Promise<boolean> {
-  return (await hasUnsafeFence(parts.source, source)) && (await standby.call(AUTH_STATUS, {})).enabled;
+  return (await hasUnsafeFence(parts.source, source)) && checksRights(standby);
 }
 
 /** Resolves to whether a member may be so old that it checks no rights behind a fence. */

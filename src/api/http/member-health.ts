@@ -59,7 +59,8 @@ export function serverHealth(
 
 function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "takenOver"> {
   if (!standby.isOpen) return { standby };
-  return standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEN_OVER_MS ? { takenOver: standby } : {};
+  const isRecent = standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEN_OVER_MS;
+  return isRecent || standby.awaitedRole ? { takenOver: standby } : {};
 }
 
 export function memberHealth(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {

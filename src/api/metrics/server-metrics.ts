@@ -161,7 +161,14 @@ function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
 }
 
 function standbyMetrics(state: StandbyState | null): readonly Metric[] {
-  if (state === null || state.isOpen) return [];
+  if (state === null) return [];
+  const isHealthy = standbyProblems(state).length === 0;
+  const health = gauge(
+    "raftkv_standby_healthy",
+    "1 if the standby is current, and proven equal to its source.",
+    isHealthy,
+  );
+  if (state.isOpen) return isHealthy ? [] : [health];
   const {
     equalMs = 0,
     differentRevision = 0,
@@ -171,11 +178,7 @@ function standbyMetrics(state: StandbyState | null): readonly Metric[] {
   } = state.notes ?? {};
   const lagMs = lagMsOf(state);
   return [
-    gauge(
-      "raftkv_standby_healthy",
-      "1 if the standby is current, and proven equal to its source.",
-      standbyProblems(state).length === 0,
-    ),
+    health,
     ...(lagMs === null
       ? []
       : [

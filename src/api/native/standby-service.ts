@@ -1,4 +1,5 @@
 /** The service Standby of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+import { decodeNotes, hasStaleUsers } from "../../auth/stale-users.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { NO_SPACE } from "../../engine/kv/cluster-info.ts";
@@ -15,8 +16,7 @@ import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { CHANGE_BYTES } from "../../engine/node/upkeep/compactor.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { RPC } from "../../net/methods.ts";
-import { codecOf } from "../../net/wire/definition.ts";
-import type { StandbyNotes, StandbyState } from "../../net/wire/wire.ts";
+import type { StandbyState } from "../../net/wire/wire.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import type { AuthContext } from "../etcd/auth/auth-service.ts";
 import { inSteps } from "../etcd/long-range.ts";
@@ -50,29 +50,28 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
 }
 
 /** Returns null if the cluster has never been a standby. `timeMs`: the time of day. */
-export function standbyState({ clusterInfo, store }: StateReader, timeMs: number): StandbyState | null {
+export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: number): StandbyState | null {
   const { standby } = clusterInfo;
+  if (standby === null) return null;
   const { revision, compactedRevision } = store;
-  return (
-    standby && {
-      ...standby,
-      notes: decodeNotes(standby.notes),
-      revision,
-      compactedRevision,
-      timeMs: Math.floor(timeMs),
-    }
-  );
+  const notes = decodeNotes(standby.notes);
+  // The notes cannot change after a takeover. The name is that of one takeover, because the next standby copies the role.
+  const role = `users-checked-${standby.agent.toString(36)}`;
+  const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
+  return {
+    ...standby,
+    notes,
+    revision,
+    compactedRevision,
+    timeMs: Math.floor(timeMs),
+    ...(isUnchecked && { awaitedRole: role }),
+  };
 }
 
 /** Returns the field by which a client knows that its revisions, leases and locks of the source hold here. */
 export function continuedCluster({ clusterInfo: { standby } }: StateReader): { readonly continues?: string } {
   const notes = standby?.isOpen === true ? decodeNotes(standby.notes) : null;
   return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
-}
-
-/** Throws RaftKvError "invalidArgument". */
-function decodeNotes(notes: string): StandbyNotes {
-  return codecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
 }
 
 /** Rejects if the step would cut the members off from each other, or would not fit. */

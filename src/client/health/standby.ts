@@ -37,7 +37,7 @@ export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): s
 
 export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
-  if (isOpen) return [];
+  if (isOpen) return state.awaitedRole ? [uncheckedUsers(state.awaitedRole, flags)] : [];
   const problems: StandbyProblem[] = [];
   const lagMs = lagMsOf(state);
   const heldBecause = holdReasonOf(state);
@@ -61,14 +61,14 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
   }
   if (notes.hasFrozenUsers) {
     const what =
-      "The standby's users and roles are frozen: those of the source have changed behind a fence that checks no rights";
+      "The standby's users and roles are frozen, so only root can read keys: those of the source have changed behind a fence that checks no rights";
     problems.push({
       kind: "standbyUsers",
       text: `${what}. Check them at the source, and copy them with "raftkv follow run --reload".`,
     });
   } else if (notes.awaitsUsers) {
     const text =
-      "The standby lacks a change of users or roles. It comes with the next snapshot, which waits to spare the source.";
+      "The standby may lack a change of users or roles, so with authentication only root can read keys. The change comes with the next snapshot, which may wait to spare the source.";
     problems.push({ kind: "standbyUsers", text });
   }
   if (notes.isTakingOver) {
@@ -80,6 +80,13 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
     });
   }
   return problems;
+}
+
+function uncheckedUsers(role: string, flags: CallFlags): StandbyProblem {
+  const what =
+    "This cluster may lack the last changes of users and roles at its lost source, so revoked rights may count again";
+  const advice = `Check its users, roles and passwords. Then end this warning with ${raftkv(flags, "role", "add", role)}`;
+  return { kind: "standbyUsers", text: `${what}. ${advice}.` };
 }
 
 /** Returns one note if the cluster is a standby. */

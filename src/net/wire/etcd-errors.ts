@@ -25,6 +25,9 @@ export type Reason =
 export const STANDBY =
   "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
 
+export const STALE_USERS =
+  "this standby serves only root until it has the latest users and roles of its source";
+
 export const NOT_LOADED = "this standby has not loaded its source yet, so a snapshot would be empty";
 
 /** "request is too large", "corrupt cluster" and a lack of space are no verdicts: a member also gives them before it proposes a write. */
@@ -80,6 +83,7 @@ export const ETCD_ERRORS = {
   "server stopped": [STATUS.unavailable],
   // etcd has none of these.
   [STANDBY]: [STATUS.failedPrecondition],
+  [STALE_USERS]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"],

@@ -1,4 +1,4 @@
-/** Judges Y1 to Y5 by the states of all members after each entry. It uses no code of the agent. */
+/** Judges Y1 to Y5 and Y7 by the states of all members after each entry. It uses no code of the agent. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
@@ -43,6 +43,9 @@ export class Witness {
   readonly #fenced = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
   readonly #leases = new Set<string>();
+  /** The lowest revision of its users at which the source had these keys, and the highest at which it had these users. */
+  readonly #keysSince = new Map<string, number>();
+  readonly #usersUntil = new Map<string, number>();
   /** Of any history of the source. */
   #highestRevision = 0;
   /** By index. */
@@ -91,7 +94,10 @@ export class Witness {
   }
 
   #remember(state: KvStateMachine): void {
-    this.#past.add(keysOf(state));
+    const [keys, users, { revision }] = [keysOf(state), usersOf(state), state.auth];
+    this.#past.add(keys);
+    this.#keysSince.set(keys, Math.min(revision, this.#keysSince.get(keys) ?? Infinity));
+    this.#usersUntil.set(users, Math.max(revision, this.#usersUntil.get(users) ?? 0));
     for (const { id, ttlSeconds } of state.store.leases.all()) this.#leases.add(`${id}:${ttlSeconds}`);
     this.#highestRevision = Math.max(this.#highestRevision, state.revision);
     if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT)) this.#fenced.add(contentOf(state));
@@ -117,6 +123,7 @@ export class Witness {
     [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
     const notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
     this.#judgeNotes(notes, state.revision, content);
+    if (!standby.isOpen && standby.loads > 0) this.#judgeUsers(state, notes);
     this.notes = notes;
     const lost = this.onlyCopies.filter((key) => state.store.get(key) === null);
     check(
@@ -127,6 +134,16 @@ export class Witness {
     this.#judgeLeases(state);
     if (standby.isOpen) this.#judgeOpening(state.revision, content);
     else this.revision = state.revision;
+  }
+
+  #judgeUsers(state: KvStateMachine, notes: StandbyNotes): void {
+    if (notes.awaitsUsers || notes.hasFrozenUsers) return;
+    // The last revisions of a broken connection are copied unchecked.
+    if (notes.sessionFault !== "") return;
+    if (state.revision === this.revision && this.notes?.awaitsUsers !== true) return;
+    const users = usersOf(state);
+    const isCurrent = (this.#usersUntil.get(users) ?? 0) >= (this.#keysSince.get(keysOf(state)) ?? 0);
+    check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
   #judgeLeases({ store }: KvStateMachine): void {
@@ -183,10 +200,14 @@ function hashOf(state: KvStateMachine): string {
 }
 
 function contentOf(state: KvStateMachine): string {
-  const { store, auth } = state;
+  const { store } = state;
   const leases = Array.from(store.leases.all(), ({ id, ttlSeconds }) => `${id}:${ttlSeconds}`).toSorted();
+  return `${keysOf(state)}\nleases ${leases.join()}\n${usersOf(state)}`;
+}
+
+function usersOf({ auth }: KvStateMachine): string {
   const users = Array.from(auth.users, ([name, { roles }]) => `${name}:${roles.join("+")}`).toSorted();
-  return `${keysOf(state)}\nleases ${leases.join()}\nusers ${users.join()}, enabled: ${auth.isEnabled}`;
+  return `users ${users.join()}, enabled: ${auth.isEnabled}`;
 }
 
 function keysOf({ store, revision }: KvStateMachine): string {

@@ -92,6 +92,8 @@ export class Link implements Disposable {
   /** That of etcd's API, in hexadecimal; "" before the first answer. */
   clusterId = "";
   isRaftKv = false;
+  /** Whether the last call of `metric` has found a value. */
+  hasMetrics = false;
   /** Whether no member has an older minor version than this one; null: not asked yet. */
   isOldest: boolean | null = null;
   readonly budget: Budget | null;
@@ -120,6 +122,11 @@ export class Link implements Disposable {
       errorOf: (status) => new SideError(side, address, status),
       received: (bytes) => this.budget?.received(bytes),
     });
+  }
+
+  /** Whether its calls have neither a login nor a certificate with a name. */
+  get isAnonymous(): boolean {
+    return this.#login.token === null && !this.#side.certificateName;
   }
 
   call<Request, Response extends object>(
@@ -154,6 +161,7 @@ export class Link implements Disposable {
     this.budget?.received(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
+    this.hasMetrics = !Number.isNaN(value);
     return Number.isNaN(value) ? null : value;
   }
 

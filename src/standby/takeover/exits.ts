@@ -1,4 +1,5 @@
 /** The other ends of a takeover: the source takes writes again, or the standby opens without it. */
+import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
@@ -99,6 +100,8 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
     sourceRevision > state.revision &&
       `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
     `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${PLACEHOLDER_TTL_SECONDS} s.`,
+    hasStaleUsers(state.notes) &&
+      'The users and roles may be older than the keys. Once the standby opens, users that the source has deleted and rights that it has revoked work again. "raftkv check" warns until you have checked them.',
     differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
     equalMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,

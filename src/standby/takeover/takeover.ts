@@ -23,7 +23,7 @@ import { Session } from "../session.ts";
 import { connectSource, requireSource, sourceSideOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
-import { copyUsers, doubtUsers, endFence, FROZEN_USERS, lacksUsers } from "../users.ts";
+import { doubtUsers, endFence, FROZEN_USERS, lacksUsers } from "../users.ts";
 import { answering } from "./exits.ts";
 import {
   behind,
@@ -199,12 +199,12 @@ export class Takeover implements Disposable {
     if (claim.notes.equalMs === 0) await compare(session);
     requireIntact(claim.state);
     doubtUsers(session);
-    await copyUsers(session, "final");
+    await session.copyUsers("final");
     const members = await survey(parts, source, []);
     const revision = await session.sourceRevision();
     if (!(await session.reaches(revision, CATCH_UP_MS))) throw behind(claim.state.revision, revision);
     // Once the fence stands, a change of users cannot be told from one that needed no rights.
-    if (await lacksUsers(session)) await copyUsers(session, "final");
+    if (await lacksUsers(session)) await session.copyUsers("final");
     await claim.save({ members }, { kind: "fencing" });
     await setFence(source, fence, true);
     this.#wasFenced = true;
@@ -219,7 +219,7 @@ export class Takeover implements Disposable {
     const leases = await sourceLeases(source, new Map());
     const hasLeases =
       (await correctLeases(source, claim, leases)) || (await correctLeases(source, claim, leases));
-    await copyUsers(session, "final");
+    await session.copyUsers("final");
     if (await hasNewMember(session))
       claim.note({ members: await survey(parts, source, claim.notes.members) });
     const isEqual =

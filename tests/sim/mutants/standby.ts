@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules Y1 to Y6: following and taking over. */
+/** Rules Y1 to Y7: following and taking over. */
 export const standbyMutants: readonly Mutant[] = [
   {
     name: "standby-drops-lease",
@@ -36,6 +36,17 @@ export const standbyMutants: readonly Mutant[] = [
     replace: "if (samples.length > 0) return false;",
     caughtBy: "stays behind",
     focus: among(1, "compactionMissed"),
+  },
+  {
+    name: "keys-overtake-users",
+    seed: 1,
+    rule: "Y7",
+    violates: "Rights",
+    what: "An agent copies revisions without asking whether the users have changed.",
+    file: "src/standby/session.ts",
+    find: 'if (this.#doubtsUsers) await this.copyUsers("quick");',
+    replace: "",
+    focus: among(1, "secondFollower"),
   },
   {
     name: "watch-in-fragments",

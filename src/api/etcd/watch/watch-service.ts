@@ -169,7 +169,7 @@ class WatchStream implements WatchOwner {
     try {
       this.#holder = this.#context.rights.check(this.#stream.call, () => reading(creation.range));
     } catch (error) {
-      if (!(error instanceof GrpcError)) throw error;
+      if (!(error instanceof GrpcError) || isTemporary(error)) throw error;
       return refuse(withStatus(error));
     }
     if (isEmptyRange(creation.range)) return refuse("mvcc: watcher range is empty");
@@ -202,6 +202,7 @@ class WatchStream implements WatchOwner {
       const refusal =
         this.#holder && this.#context.rights.refusalOf(this.#holder, () => reading(watch.range));
       if (refusal === null) continue;
+      if (isTemporary(refusal)) return this.fail(refusal);
       watch.close();
       this.#watches.delete(watchId);
       this.#notify({ watchId, canceled: true, cancelReason: withStatus(refusal) });
@@ -249,6 +250,11 @@ function reading(range: KeyRange): readonly RequiredPermission[] {
 /** Clients of etcd look for the name of the status in the text. */
 function withStatus({ status, message }: GrpcError): string {
   return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
+}
+
+/** Such a refusal fails the stream, because clients then resume their watches. They give up a watch that is cancelled. */
+function isTemporary({ status }: GrpcError): boolean {
+  return status === STATUS.unavailable;
 }
 
 const STATUS_NAMES: Readonly<Record<number, string>> = {

@@ -36,9 +36,9 @@ export const followStatusCommand = command({
     const side = await standbySide(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, patienceMs: values.timeout });
     const state = await standby.require();
-    const { problems, notes } = state.isOpen
-      ? await formerSourceReport(state, side)
-      : { problems: standbyProblems(state).map(({ text }) => text), notes: [] };
+    const source = state.isOpen ? await formerSourceReport(state, side) : { problems: [], notes: [] };
+    const { notes } = source;
+    const problems = [...source.problems, ...standbyProblems(state).map(({ text }) => text)];
     const lines = [...linesOf(state), ...problems, ...notes.map((note) => `note: ${note}`)];
     return {
       ...done(lines.map((line) => printable(line)).join("\n"), { ...jsonOf(state), problems, notes }),

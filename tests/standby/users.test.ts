@@ -1,0 +1,258 @@
+/** What the users of a standby can read after their rights have changed at the source (Y7), in virtual time. */
+import { expect, spyOn } from "bun:test";
+import { RaftKvError } from "../../src/base/errors.ts";
+import { RPCS } from "../../src/calling/rpcs.ts";
+import { clusterProblems } from "../../src/client/problems.ts";
+import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
+import { singleKey } from "../../src/engine/kv/key-range.ts";
+import { RPC } from "../../src/net/methods.ts";
+import type { MemberStatus } from "../../src/net/wire/wire.ts";
+import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
+import { request, type EtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import { Link } from "../../src/standby/calling/link.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { planWithLostSource } from "../../src/standby/takeover/exits.ts";
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+import { Claim } from "../../src/standby/claim.ts";
+import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
+
+const KEY = Buffer.from("secret");
+const RANGE = singleKey("secret");
+const USERS: readonly AuthChange[] = [
+  { kind: "addUser", user: "root", passwordHash: "root" },
+  { kind: "grantRole", user: "root", role: "root" },
+  { kind: "addRole", role: "reader" },
+  { kind: "grantPermission", role: "reader", range: RANGE, access: "read" },
+  ...["ann", "bob"].flatMap((user): AuthChange[] => [
+    { kind: "addUser", user, passwordHash: user },
+    { kind: "grantRole", user, role: "reader" },
+  ]),
+];
+const ENABLE: AuthChange = { kind: "enable", tokenKey: "" };
+const DELETE_ANN: AuthChange = { kind: "deleteUser", user: "ann" };
+const ONLY_ROOT = "only root";
+
+// Virtual time does not wait for the threads that hash passwords.
+const spies = new DisposableStack();
+beforeLongTests(() => {
+  const { hashSync, verifySync } = Bun.password;
+  const cheap = { algorithm: "bcrypt", cost: 4 } as const;
+  spies.use(spyOn(Bun.password, "hash").mockImplementation(async (text) => hashSync(text, cheap)));
+  spies.use(spyOn(Bun.password, "verify").mockImplementation(async (text, hash) => verifySync(text, hash)));
+});
+afterLongTests(() => spies.dispose());
+
+/** Each side has one member. */
+function withSource(story: (source: Site) => Promise<void>): Promise<void> {
+  return atSite(1, story, undefined, 1);
+}
+
+async function send(site: Site, what: EtcdRequest): Promise<void> {
+  const answer = await site.call(site.machines[0], what);
+  if (typeof answer === "string") throw new Error(`${what.method}: ${answer}`);
+}
+
+function putSecret(source: Site, value: string): Promise<void> {
+  return send(source, request("KV/Put", [1, KEY], [2, value]));
+}
+
+async function followingWith(source: Site, changes: readonly AuthChange[]): Promise<SitePair> {
+  // A site otherwise enables authentication by chance.
+  source.enableAuthentication = async () => {};
+  const pair = await following(source);
+  await pair.endAgents();
+  for (const change of changes) await send(source, authRequest(change));
+  await putSecret(source, "old");
+  await pair.catchUp();
+  return pair;
+}
+
+/** Starts an agent that gets a snapshot only while `budget.hasSnapshot` is true. */
+async function rationAgent(pair: SitePair, budget: { hasSnapshot: boolean }): Promise<void> {
+  await replaceAgent(pair, (parts) => {
+    parts.source.budget.snapshotWaitMs = () => (budget.hasSnapshot ? 0 : 100_000);
+    return parts;
+  });
+  await pair.source.sleep(5000);
+}
+
+/** A user's password is its name. null: the client has no login. */
+function clientOf({ standby }: SitePair, name: string | null): Link {
+  const logins = async () => (name === null ? [] : [{ name, password: name }]);
+  const { dialer } = standby.authenticator;
+  return new Link({ name: "standby", addresses: [], dialer, logins }, standby.machines[0].address);
+}
+
+/** Resolves to the secret, or to the error. */
+function read(client: Link): Promise<string> {
+  return client
+    .call(RPCS.range, { key: KEY, serializable: true })
+    .then(({ kvs }) => String(kvs[0]?.value), String);
+}
+
+/** Resolves to the messages and the error of a watch, which grow. */
+async function watch(client: Link): Promise<readonly string[]> {
+  await read(client);
+  const seen: string[] = [];
+  const messages = client.stream(RPCS.watch, { create_request: { key: KEY, start_revision: 1 } });
+  Array.fromAsync(messages, (message) => seen.push(String(message))).catch((error: RaftKvError) =>
+    seen.push(`${error.code}: ${error.message}`),
+  );
+  return seen;
+}
+
+function untilRead(pair: SitePair, name: string | null): Promise<void> {
+  return pair.source.require(`${name} reads the new secret`, async () => {
+    using client = clientOf(pair, name);
+    return (await read(client)) === "new secret";
+  });
+}
+
+async function warningOf({ standby }: SitePair): Promise<string | undefined> {
+  const [machine] = standby.machines;
+  await standby.sleep(1000);
+  const members = [{ id: 0, address: machine.address, server: await standby.statusOf(machine) }];
+  return clusterProblems(members as MemberStatus[], 0).find(({ kind }) => kind === "standbyUsers")?.text;
+}
+
+/** Resolves to the plan of the takeover. */
+async function loseSource(pair: SitePair): Promise<string> {
+  for (const machine of pair.source.machines) machine.kill();
+  await pair.source.sleep(6000);
+  pair.witness.acceptsLoss = true;
+  let text = "";
+  const hasOpened = await run(pair, async (parts) => {
+    const plan = await planWithLostSource(parts, new StandbyClient(parts));
+    text = plan.lines.join("\n");
+    await plan.run(() => {});
+  });
+  expect(hasOpened).toBeTrue();
+  return text;
+}
+
+const LOSSES: readonly AuthChange[] = [
+  DELETE_ANN,
+  { kind: "revokePermission", role: "reader", range: RANGE },
+  { kind: "setPassword", user: "ann", passwordHash: "other" },
+];
+
+longTest.each(LOSSES.flatMap((loss) => [true, false].map((has) => [loss.kind, has, loss] as const)))(
+  "Y7: after %s, a token and its watch get no new key (the budget has a snapshot: %p)",
+  (_, hasSnapshot, loss) =>
+    withSource(async (source) => {
+      const pair = await followingWith(source, [...USERS, ENABLE]);
+      using ann = clientOf(pair, "ann");
+      const seen = await watch(ann);
+      await rationAgent(pair, { hasSnapshot });
+      await send(source, authRequest(loss));
+      await putSecret(source, "new secret");
+      await untilRead(pair, "root");
+      expect(await read(ann)).not.toBe("new secret");
+      expect(seen.join()).toContain("old");
+      expect(seen.join()).not.toContain("new secret");
+    }),
+);
+
+longTest("Y7: the refusal outlasts restarts, lets watches retry, and ends when the users are copied", () =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, [...USERS, ENABLE]);
+    const budget = { hasSnapshot: false };
+    const earlier = await watch(clientOf(pair, "bob"));
+    await rationAgent(pair, budget);
+    await send(source, authRequest(DELETE_ANN));
+    await putSecret(source, "new secret");
+    await untilRead(pair, "root");
+    const later = await watch(clientOf(pair, "bob"));
+    await rationAgent(pair, budget);
+    for (const seen of [earlier, later]) expect(seen.at(-1)).toMatch(/^unavailable: .*only root/);
+    for (const machine of pair.standby.machines) machine.kill();
+    for (const machine of pair.standby.machines) machine.start();
+    await untilRead(pair, "root");
+    expect(await read(clientOf(pair, "bob"))).toContain(ONLY_ROOT);
+    budget.hasSnapshot = true;
+    await untilRead(pair, "bob");
+    expect(await warningOf(pair)).toBeUndefined();
+  }),
+);
+
+longTest.each([
+  ["enabling authentication holds new keys back", ENABLE, "old"],
+  ["another change holds nothing back", DELETE_ANN, "new secret"],
+])("Y7: at a standby without authentication, %s", (_, change, expected) =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, USERS);
+    const budget = { hasSnapshot: false };
+    await rationAgent(pair, budget);
+    await send(source, authRequest(change));
+    await putSecret(source, "new secret");
+    await source.sleep(8000);
+    expect(await read(clientOf(pair, null))).toBe(expected);
+    budget.hasSnapshot = true;
+    await untilRead(pair, "bob");
+  }),
+);
+
+longTest(
+  "the last revision of a source that fails before its users are checked is served, and leaves no warning",
+  () =>
+    withSource(async (source) => {
+      const pair = await followingWith(source, [...USERS, ENABLE]);
+      await rationAgent(pair, { hasSnapshot: false });
+      const { revision } = standbyState(pair);
+      source.network.onCall = ({ path, host }) => {
+        const member = source.machines.find((machine) => machine.host === host);
+        const hasSent = member !== undefined && pair.witness.states.get(member)?.revision !== revision;
+        if (hasSent && path === RPC.Auth.AuthStatus.path) for (const each of source.machines) each.kill();
+      };
+      await source.call(source.machines[0], request("KV/Put", [1, KEY], [2, "new secret"]));
+      await untilRead(pair, "bob");
+      expect(await loseSource(pair)).not.toContain("revoked");
+      expect(await warningOf(pair)).toBeUndefined();
+    }),
+);
+
+longTest("Y7: a standby with frozen users serves only root", () =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, [...USERS, ENABLE]);
+    await run(pair, async (parts) => {
+      const claim = await Claim.seize(parts, new StandbyClient(parts));
+      await claim.release({ hasFrozenUsers: true });
+    });
+    await putSecret(source, "new secret");
+    await untilRead(pair, "root");
+    expect(await read(clientOf(pair, "ann"))).toContain(ONLY_ROOT);
+  }),
+);
+
+longTest("Y7: a download that fails leaves only root served", () =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, [...USERS, ENABLE]);
+    const createScratch = () => Promise.reject(new RaftKvError("diskFull", "no disk space"));
+    await replaceAgent(pair, (parts) => ({ ...parts, createScratch }));
+    await send(source, authRequest(DELETE_ANN));
+    await putSecret(source, "new secret");
+    await source.sleep(8000);
+    expect(await read(clientOf(pair, "ann"))).toContain(ONLY_ROOT);
+  }),
+);
+
+longTest("Y7: a takeover with stale users serves them, and warns until the operator has checked them", () =>
+  withSource(async (source) => {
+    const pair = await followingWith(source, [...USERS, ENABLE]);
+    await rationAgent(pair, { hasSnapshot: false });
+    await send(source, authRequest(DELETE_ANN));
+    await putSecret(source, "new secret");
+    await untilRead(pair, "root");
+    expect(await loseSource(pair)).toContain("revoked");
+    await untilRead(pair, "bob");
+    await send(pair.standby, authRequest({ kind: "addRole", role: "unrelated" }));
+    const [, role = ""] = /raftkv role add ([\w-]+)/.exec((await warningOf(pair)) ?? "") ?? [];
+    expect(role).not.toBe("");
+    await send(pair.standby, authRequest({ kind: "addRole", role }));
+    expect(await warningOf(pair)).toBeUndefined();
+  }),
+);
