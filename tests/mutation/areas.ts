@@ -88,7 +88,7 @@ export const AREA_NAMES: readonly string[] = Object.keys(AREAS);
 
 /** Tests that are exhaustive, run many seeds, or start processes. */
 const SLOW =
-  /\/(schedule|partition|bounded-disk|crash|seeded|stories)\.test\.ts$|^tests\/(cli\/|sdk\/[^/]+$)/;
+  /\/(schedule|partition|bounded-disk|crash|seeded|stories|users-watch)\.test\.ts$|^tests\/(cli\/|sdk\/[^/]+$)/;
 
 export type TestKind = "quick tests" | "slow tests";
 

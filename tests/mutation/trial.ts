@@ -93,6 +93,7 @@ export async function trial(
     TMPDIR: directory,
     TEST_TIMEOUT_MS: "3600000",
     PATH: Bun.env["PATH"],
+    RAFTKV_COMPILER: Bun.env["RAFTKV_COMPILER"],
     ...(areSeeds ? SEED_TUNING : TEST_TUNING),
     ...(kind === "slow tests" && { RAFTKV_LONG_TESTS: "1" }),
     ...variables,
