@@ -12,7 +12,14 @@ import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./callin
 import type { FollowParts } from "./parts.ts";
 import { memberPositionOf, positionOf } from "./calling/position.ts";
 import { WatchGuard } from "./calling/watch-guard.ts";
-import { checksRights, copyUsers, hasCurrentUsers, usersCheckRestMs, type Effort } from "./users.ts";
+import {
+  checksRights,
+  copyUsers,
+  doubtUsers,
+  hasCurrentUsers,
+  usersCheckRestMs,
+  type Effort,
+} from "./users.ts";
 
 const MEASURE_MS = 1000;
 /** Between two rounds of steps. Fewer steps cost the standby less. */
@@ -168,6 +175,8 @@ export class Session implements Connected {
     if (this.#backlog.steps === 0 || this.#received <= claim.state.revision) return;
     if (this.#doubtsUsers || claim.notes.awaitsUsers) {
       if (!(await checksRights(claim.standby))) return;
+      // An agent of release 0.5 ends the wait only after a snapshot.
+      doubtUsers(this);
       // In a step of its own, because members serve the revisions of a step before they have its notes.
       await claim.save({ awaitsUsers: true });
     }

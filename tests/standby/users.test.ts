@@ -231,8 +231,10 @@ longTest("Y7: a standby with frozen users serves only root", () =>
 longTest("Y7: a download that fails leaves only root served", () =>
   withSource(async (source) => {
     const pair = await followingWith(source, [...USERS, ENABLE]);
-    const createScratch = () => Promise.reject(new RaftKvError("diskFull", "no disk space"));
-    await replaceAgent(pair, (parts) => ({ ...parts, createScratch }));
+    await replaceAgent(pair, (parts) => ({
+      ...parts,
+      createScratch: () => Promise.reject(new RaftKvError("diskFull", "no disk space")),
+    }));
     await send(source, authRequest(DELETE_ANN));
     await putSecret(source, "new secret");
     await source.sleep(8000);

@@ -68,7 +68,7 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
     });
   } else if (notes.awaitsUsers) {
     const text =
-      "The standby may lack a change of users or roles, so with authentication only root can read keys. The change comes with the next snapshot, which may wait to spare the source.";
+      "The standby may lack a change of users or roles, so with authentication only root can read keys. The change comes with the next snapshot, which waits to spare the source.";
     problems.push({ kind: "standbyUsers", text });
   }
   if (notes.isTakingOver) {
