@@ -191,3 +191,10 @@ test("a stream from before authentication was enabled goes on if its certificate
   applyAll(machine, [authCommand(REVOKED)]);
   expect(goOn()).toEqual([false, false, false]);
 });
+
+test("a request for keys within a range may go on only if the user has rights there", () => {
+  const { rights } = serverAfter([], [], "leader");
+  const mayTouch = (key: string) =>
+    rights.mayTouch(ANN as never, { operation: null, within: singleKey(key) });
+  expect([mayTouch("k"), mayTouch("other")]).toEqual([true, false]);
+});

@@ -118,3 +118,10 @@ test.each([{}, { jwt: UNSIGNED }])(
     }
   },
 );
+
+test("more invalid tokens than a server remembers are all refused, and do not harm a valid one", () => {
+  const { tokens, token } = loggedIn();
+  for (let count = 0; count < 2000; count++)
+    expect(() => tokens.userOf(`forged${count}`)).toThrow("invalid auth token");
+  expect(tokens.userOf(token)).toBe("ann");
+});

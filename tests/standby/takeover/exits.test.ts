@@ -55,3 +55,20 @@ test("a takeover without the source succeeds although the agent renews its claim
     await pair.standby.adopt(pair.standby.machines[0]);
     expect(standbyState(pair).clusterInfo.standby?.isOpen).toBeTrue();
   }));
+
+longTest("a takeover without the source is refused if the agent has reached the source since the plan", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await pair.endAgents();
+    for (const machine of source.machines) machine.kill();
+    pair.witness.acceptsLoss = true;
+    const refusal = await refusalOf(pair, async (parts) => {
+      const plan = await planWithLostSource(parts, new StandbyClient(parts));
+      for (const machine of source.machines) machine.start();
+      await pair.catchUp();
+      for (const machine of source.machines) machine.kill();
+      await plan.run(() => {});
+    });
+    expect(refusal).toContain("still reaches it");
+  }),
+);

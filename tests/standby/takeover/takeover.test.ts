@@ -1,6 +1,16 @@
 import { expect } from "bun:test";
+import { reload } from "../../../src/standby/loading.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
-import { following, lookalikeOf, onlyPlan, refusalOf, withSource } from "../simulated-pair.ts";
+import {
+  following,
+  interruptTakeover,
+  lookalikeOf,
+  onlyPlan,
+  refusalOf,
+  run,
+  takeOver,
+  withSource,
+} from "../simulated-pair.ts";
 import { longTest } from "../../long-test.ts";
 
 longTest("Y5: a takeover refuses another address while the followed source runs", () =>
@@ -23,5 +33,20 @@ longTest(
       expect(await refusalOf(pair, onlyPlan)).toContain(
         "may lack the last changes, so start the source again",
       );
+    }),
+);
+
+longTest(
+  "Y5: a takeover first compares an unproven standby, and once sealed it can finish without the source",
+  () =>
+    atSite(1, async (source) => {
+      const pair = await following(source);
+      await pair.endAgents();
+      await run(pair, reload);
+      expect(pair.witness.notes?.equalMs).toBe(0);
+      await interruptTakeover(pair);
+      expect(pair.witness.notes?.equalMs).toBeGreaterThan(0);
+      for (const machine of source.machines) machine.kill();
+      expect(await refusalOf(pair, takeOver)).toBe("");
     }),
 );
