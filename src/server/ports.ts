@@ -123,7 +123,7 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificates, system, gate }: ServerProcess,
+  { options, metrics, certificates, system, gate, syncs, incidents }: ServerProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -136,7 +136,12 @@ function httpOptions(
     // As in etcd, a port for metrics has no list of hosts.
     sites: serves === "metrics" ? NO_SITES : options.sites,
     ...gate.health(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
-    metrics: () => [...metrics.read(node, machine, capacity, etcd, identity), ...certificates.metrics()],
+    metrics: () => [
+      ...metrics.read(node, machine, capacity, etcd, identity),
+      ...certificates.metrics(),
+      ...syncs.metrics(),
+      ...incidents.metrics(),
+    ],
     servesJson: options.servesJson,
     pages: serves === "metrics" ? undefined : options.pages,
   };

@@ -57,12 +57,18 @@ const BEHIND = "this member has not caught up since its start";
 const STANDBY = "standby";
 const WRITE = "write";
 
+interface CheckCounts {
+  readonly type: string;
+  readonly name: string;
+  /** null: the check has not run. */
+  isOk: boolean | null;
+  success: number;
+  error: number;
+}
+
 /** Of all ports of the process. */
 const healthCounts = { success: 0, failures: 0 };
-const checkCounts = new Map<
-  string,
-  { type: string; name: string; isOk: boolean; success: number; error: number }
->();
+const checkCounts = new Map<string, CheckCounts>();
 
 /** Returns the answers by their paths. */
 export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
@@ -90,6 +96,7 @@ function answersOf(
   source: HealthSource,
 ): (readonly [string, Answer])[] {
   const all = Object.entries(checks);
+  for (const [name] of all) countsOf(type, name);
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
@@ -153,8 +160,13 @@ export function plainText(
   });
 }
 
+/** Returns the counts of a check, which /metrics lists from the first call on. */
+function countsOf(type: string, name: string): CheckCounts {
+  return checkCounts.getOrInsert(`${type}/${name}`, { type, name, isOk: null, success: 0, error: 0 });
+}
+
 function count(type: string, name: string, isOk: boolean): void {
-  const counts = checkCounts.getOrInsert(`${type}/${name}`, { type, name, isOk, success: 0, error: 0 });
+  const counts = countsOf(type, name);
   counts.isOk = isOk;
   counts[isOk ? "success" : "error"] += 1;
 }
@@ -167,7 +179,7 @@ export function probeMetrics(): readonly Metric[] {
     gauge(
       "etcd_server_healthcheck",
       "Whether a check passed the last time.",
-      all.map(({ type, name, isOk }) => [{ name, type }, Number(isOk)]),
+      all.filter(({ isOk }) => isOk !== null).map(({ type, name, isOk }) => [{ name, type }, Number(isOk)]),
     ),
     counter(
       "etcd_server_healthchecks_total",

@@ -5,6 +5,7 @@ import {
   Histogram,
   monotonicMs,
   type Metric,
+  type Sample,
 } from "../../base/observability/metrics.ts";
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -26,6 +27,25 @@ export function statusName(status: number): string {
   return CODES.get(status) ?? String(status);
 }
 
+/** With these, a valid call was not served. The other errors are mistakes of the caller, or ordinary answers. */
+const UNSERVED_STATUSES: ReadonlySet<number> = new Set([
+  STATUS.deadlineExceeded,
+  STATUS.resourceExhausted,
+  STATUS.internal,
+  STATUS.unavailable,
+  STATUS.dataLoss,
+]);
+const UNSERVED_REPLIES: ReadonlySet<string> = new Set([
+  "OVERLOADED",
+  "UNKNOWN_OUTCOME",
+  "UNAVAILABLE",
+  "NO_CLUSTER",
+  "INTERNAL",
+]);
+
+/** Counted apart, so that many reads do not hide that every write fails. */
+const CALL_KINDS = ["read", "write", "other"] as const;
+
 /** Members and frontends poll each other with this call. */
 const SERVER_STATUS = RPC.KeyValueStore.Status.path;
 
@@ -40,6 +60,8 @@ interface Calls {
   started: number;
   /** Calls of raft.proto with the status OK, and an error in their reply. */
   errorReplies: number;
+  /** Calls that have ended with one of UNSERVED_STATUSES or UNSERVED_REPLIES. */
+  unserved: number;
   /** By status. `read` takes the count for OK from `succeeded`. */
   readonly ended: Map<number, number>;
   readonly succeeded: Histogram;
@@ -57,6 +79,15 @@ function isPoll({ uncounted, isNative, rights }: Declaration): boolean {
 
 function isWrite({ frontend, name }: Declaration): boolean {
   return frontend === "write" || frontend === "queued" || name.startsWith("Put");
+}
+
+/** Returns null for polls, and for streams and blocking calls, which every restart interrupts. */
+function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
+  const method = METHODS.get(path);
+  if (method === undefined || isBetweenServers(path) || isPoll(method)) return null;
+  if (method.stream !== undefined || method.untimed === true) return null;
+  if (method.format.keys === undefined) return "other";
+  return isWrite(method) ? "write" : "read";
 }
 
 /** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
@@ -87,9 +118,14 @@ export class CallMetrics {
       const ms = this.#nowMs() - startMs;
       if (status === STATUS.ok) {
         calls.succeeded.observe(ms);
-        if (call.record.replyError !== null) calls.errorReplies += 1;
+        const { replyError } = call.record;
+        if (replyError !== null) {
+          calls.errorReplies += 1;
+          if (UNSERVED_REPLIES.has(replyError)) calls.unserved += 1;
+        }
       } else {
         calls.failed.observe(ms);
+        if (UNSERVED_STATUSES.has(status)) calls.unserved += 1;
         calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
       }
       if (calls.peerMethod === null) this.finished?.ended(path, call, status, ms);
@@ -114,6 +150,8 @@ export class CallMetrics {
   }
 
   read(): readonly Metric[] {
+    // As in etcd, its methods have counters before their first call, which may already fail.
+    for (const { path, isNative } of METHODS.values()) if (!isNative) this.#callsOf(path);
     const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, ended, succeeded }) =>
       Array.from(
@@ -142,11 +180,28 @@ export class CallMetrics {
         "grpc_server_handling_seconds",
         "How long calls took.",
         all
-          .filter(isTimed)
+          .filter((calls) => isTimed(calls) && calls.started > 0)
           .map(({ labels, succeeded, failed }) => [labels, Histogram.sum([succeeded, failed])]),
+      ),
+      counter(
+        "raftkv_calls_total",
+        "Finished calls of both APIs, without streams and blocking calls.",
+        this.#sumByKind(({ succeeded, failed }) => succeeded.count + failed.count),
+      ),
+      counter(
+        "raftkv_calls_failed_total",
+        "The calls of raftkv_calls_total that were valid, but not served.",
+        this.#sumByKind(({ unserved }) => unserved),
       ),
       ...this.#etcdMetrics(all.filter(({ labels }) => labels["grpc_service"]?.startsWith("raft.") === false)),
     ];
+  }
+
+  #sumByKind(countOf: (calls: Calls) => number): readonly Sample<number>[] {
+    return CALL_KINDS.map((kind) => {
+      const ofKind = this.#byPath.entries().filter(([path]) => kindOf(path) === kind);
+      return [{ kind }, ofKind.reduce((sum, [, calls]) => sum + countOf(calls), 0)];
+    });
   }
 
   /** Returns what etcd counts apart from its calls. */
@@ -204,13 +259,14 @@ export class CallMetrics {
       const { stream, untimed = false } = METHODS.get(path) ?? {};
       const type = stream === undefined ? "unary" : `${stream}_stream`;
       const labels = { grpc_type: type, grpc_service: service, grpc_method: method };
-      // Dashboards subtract the ended streams from the started ones, and show nothing if one of the series is missing.
-      const ended = new Map([[STATUS.ok, 0]]);
+      // Every status begins at zero, because Prometheus sees no increase in the first sample of a series.
+      const ended = new Map(CODES.keys().map((status) => [status, 0]));
       calls = {
         labels,
         untimed,
         started: 0,
         errorReplies: 0,
+        unserved: 0,
         ended,
         succeeded: new Histogram(),
         failed: new Histogram(),

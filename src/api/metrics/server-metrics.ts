@@ -33,6 +33,9 @@ export class ServerMetrics {
   readonly work = new WorkMetrics();
   readonly repairs: Repairs;
   #leaderChanges = 0;
+  #failovers = 0;
+  /** Whether this member has begun a pre-vote since it last knew a leader. Only a transfer of leadership has no pre-vote. */
+  #hasPreVoted = false;
 
   constructor(repairs: Repairs, nowMs: () => number) {
     this.peers = new PeerMetrics(nowMs);
@@ -41,7 +44,12 @@ export class ServerMetrics {
   }
 
   happened(event: NodeEvent): void {
-    if (event.kind === "leaderKnown" || event.kind === "becameLeader") this.#leaderChanges += 1;
+    if (event.kind === "becamePreCandidate") this.#hasPreVoted = true;
+    if (event.kind === "leaderKnown" || event.kind === "becameLeader") {
+      if (event.kind === "becameLeader" && this.#hasPreVoted && this.#leaderChanges > 0) this.#failovers += 1;
+      this.#leaderChanges += 1;
+      this.#hasPreVoted = false;
+    }
     if (event.kind === "repaired") this.repairs.record(event);
     this.peers.happened(event);
   }
@@ -72,6 +80,16 @@ export class ServerMetrics {
       gauge("etcd_server_is_leader", "Whether this server leads.", role === "leader"),
       gauge("etcd_server_is_learner", "Whether this server has no vote.", isLearner),
       counter("etcd_server_leader_changes_seen_total", "New leaders.", this.#leaderChanges),
+      counter(
+        "raftkv_failovers_total",
+        "Elections that this server has won after the loss of a leader.",
+        this.#failovers,
+      ),
+      gauge("raftkv_alarm", "Whether an alarm blocks writes.", [
+        [{ type: "NOSPACE" }, Number(machine.clusterInfo.isOutOfSpace)],
+        [{ type: "CORRUPT" }, Number(machine.clusterInfo.isCorrupt)],
+      ]),
+      gauge("raftkv_damaged_values", "Damaged values that are not repaired yet.", node.health.damagedValues),
       gauge("etcd_server_proposals_committed_total", "The last committed entry.", commitIndex),
       gauge("etcd_server_proposals_applied_total", "The last applied entry.", machine.appliedIndex),
       gauge("etcd_server_proposals_pending", "Writes that are not committed yet.", pending),

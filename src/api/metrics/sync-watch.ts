@@ -1,6 +1,7 @@
 /** Logs slow fsyncs, and decides whether the disk of a member is slow. */
 import { basename } from "node:path";
 import type { Logger } from "../../base/observability/logger.ts";
+import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
@@ -37,6 +38,10 @@ export class SyncWatch {
     const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;
     const isSlow = countAbove(SLOW_MS) >= JUDGED / 2 || countAbove(VERY_SLOW_MS) >= 2;
     return isSlow ? Math.round(Math.max(...this.#durationsMs)) : null;
+  }
+
+  metrics(): readonly Metric[] {
+    return [gauge("raftkv_disk_slow", "Whether the last fsyncs of the log were slow.", this.slowMs !== null)];
   }
 
   /** Returns a meter for the file at `path` that also passes everything on to `meter`. */

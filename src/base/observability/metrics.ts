@@ -167,10 +167,13 @@ export function anonymousBytes(): number {
   return lastAnonymousBytes ?? residentBytes();
 }
 
+/** Computed once, because alert rules take each change for a restart. */
+let startSeconds: number | null = null;
+
 /** Every process has these, whatever it does. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
-  const startSeconds = epochSeconds() - process.uptime();
+  startSeconds ??= epochSeconds() - process.uptime();
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
     gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),

@@ -1,4 +1,5 @@
 /** What `raftkv check` must know of a member's recent past, although the member works now (client/health/incidents.ts). */
+import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -72,6 +73,16 @@ export class Incidents {
   foundRival(clusterId: string, members: readonly { readonly address: string }[]): void {
     const claimedAt = members.map(({ address }) => address).join();
     this.#claim = { claimedBy: clusterId, claimedAt, hasRival: true, atMs: this.#system.clock.nowMs() };
+  }
+
+  metrics(): readonly Metric[] {
+    return [
+      gauge(
+        "raftkv_recent_crashes",
+        "Crashes within a day, since the last clean stop.",
+        this.vitals.crashes ?? 0,
+      ),
+    ];
   }
 
   get vitals(): Partial<Vitals> {
