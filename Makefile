@@ -226,7 +226,7 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv
 	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
-	@cp src/release/chart/alerts.yaml $(FOLDER)
+	@cp src/release/chart/alerts.yaml src/release/chart/dashboard.json $(FOLDER)
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
 	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/raftkv-follow.service src/release/Containerfile src/release/compose.yaml src/release/kubernetes.yaml $(FOLDER))
 	@$(if $(filter linux-%64,$*),cp -R src/release/chart $(FOLDER))

@@ -282,9 +282,11 @@ longTest("the alerts are those of alerts.yaml, for the metrics of this release",
   expect(find(all, "ServiceMonitor").spec["endpoints"]).toMatchObject([{ port: "metrics" }]);
   const rules = JSON.stringify(find(all, "PrometheusRule").spec);
   const own = String.raw`namespace=\"storage\",job=\"raftkv-headless\"`;
-  expect(rules).toContain(
-    `(up{${own}} and on (job, instance) last_over_time(etcd_server_has_leader{${own}}[7d]))`,
-  );
+  const { groups } = JSON.parse(rules) as { groups: { rules: { expr: string }[] }[] };
+  for (const { expr } of groups.flatMap((group) => group.rules))
+    expect(expr).not.toMatch(
+      /\b(up|(raftkv|etcd|grpc_server|process)_\w+)\b(?!\{namespace="storage",job="raftkv-headless")/,
+    );
   const unscoped: unknown = JSON.parse(rules.replaceAll(`{${own}}`, "").replaceAll(`${own},`, ""));
   expect(unscoped).toEqual(Bun.YAML.parse(await Bun.file(`${CHART}/alerts.yaml`).text()));
 });

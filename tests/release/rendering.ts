@@ -10,6 +10,7 @@ export const CHART = join(ROOT, "src/release/chart");
 export interface Manifest {
   readonly kind: string;
   readonly metadata: { readonly name: string; readonly annotations?: Record<string, string> };
+  readonly data?: Readonly<Record<string, string>>;
   readonly spec: Record<string, unknown> & {
     readonly template: { readonly spec: { readonly containers: readonly { readonly args: string[] }[] } };
   };

@@ -3,7 +3,7 @@
  * Fails if an executable starts but does not work, if none starts, or if a link in the manual leads to no file.
  */
 import { $ } from "bun";
-import { deepEqual } from "node:assert/strict";
+import { deepEqual, ok } from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
@@ -18,6 +18,8 @@ for (const archive of process.argv.slice(2)) {
   await $`tar -xzf ${archive} -C ${directory.path}`;
   const folder = `${directory.path}/${basename(archive, ".tar.gz")}`;
   deepEqual(brokenLinks(folder), []);
+  for (const name of ["alerts.yaml", "dashboard.json"])
+    ok(existsSync(join(folder, name)), `${name} is missing`);
   const executable = `${folder}/raftkv`;
   let verdict = "UNTESTED: it does not run on the build machine";
   if (await starts([executable], directory.path)) {

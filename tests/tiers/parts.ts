@@ -27,7 +27,7 @@ export const LONG_TESTS: Part = {
     `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
     `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
   ].join(" "),
-  tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "promtool", "strace"],
+  tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "prometheus", "promtool", "strace"],
 };
 
 /** All seeds are fixed here, so that a failure is caused by the commit. */

@@ -22,7 +22,7 @@ const DEBIAN_PACKAGES = {
 } as const;
 
 /** These Debian packages are only unpacked, because installing them starts a server. */
-const SERVER_PACKAGES = { promtool: "prometheus" } as const;
+const SERVER_PACKAGES = { prometheus: "prometheus", promtool: "prometheus" } as const;
 
 const CONDA_PACKAGES = {
   helm: "kubernetes-helm",
@@ -83,7 +83,7 @@ async function installWithApt(installed: readonly string[], unpacked: readonly s
   if (installed.length + unpacked.length > 0) await $`${AS_ROOT} ${APT} update`.nothrow();
   for (const name of installed)
     await $`${AS_ROOT} ${APT} install --no-install-recommends ${name} > /dev/null`.nothrow();
-  for (const name of unpacked)
+  for (const name of new Set(unpacked))
     await $`${APT} download ${name} && dpkg -x ${name}_*.deb . && rm ${name}_*.deb`.cwd(PACKAGES).nothrow();
 }
 

@@ -1,22 +1,131 @@
-# Alert rules for Prometheus. Use them beside etcd's rules, which cover elections, members, slow disks, failed calls and the quota.
+# Alert rules for Prometheus. etcd's rules are not needed.
+#
+# The members of a cluster share the labels cluster, namespace and job, of which the first two may be absent.
+# No rule reads the series "up", because a pod that is Pending or deleted has none.
+# Every RaftKV process has raftkv_connections, so "and raftkv_connections" leaves out a real etcd.
 groups:
   - name: raftkv
     rules:
+      # The leader reports each current member, so a removed member raises no alert.
+      - alert: RaftKVMemberDown
+        expr: >-
+          max by (cluster, namespace, job, Remote)
+          (etcd_network_active_peers == 0 and ignoring (Local, Remote) raftkv_connections)
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          description: >-
+            The leader of {{ $labels.job }} cannot reach member {{ $labels.Remote }}
+            {{- with printf "last_over_time(etcd_server_id{namespace=%q,job=%q,server_id=%q}[1d])" $labels.namespace $labels.job $labels.Remote | query }}
+            ({{ first . | label "instance" }}){{ end }}. Run raftkv check.
       - alert: RaftKVNoMajority
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader == 0 and raftkv_connections
         for: 1m
         labels: { severity: critical }
         annotations:
           description: "{{ $labels.instance }} has no leader: a majority is down, or cut off from it. Run raftkv check."
       # Without a running member, no metric reports the lost majority.
       - alert: RaftKVAllMembersDown
-        expr: max by (job) (up and on (job, instance) last_over_time(etcd_server_has_leader[7d])) == 0
+        expr: >-
+          group by (cluster, namespace, job) (last_over_time(raftkv_index_bytes[7d]))
+          unless on (cluster, namespace, job) etcd_server_has_leader
         for: 1m
         labels: { severity: critical }
         annotations:
           description: "No member of {{ $labels.job }} responds. Start the members, or check the network."
+      # For a cluster that RaftKVAllMembersDown has never seen, or has forgotten.
+      - alert: RaftKVNoMetrics
+        expr: absent_over_time(raftkv_index_bytes[7d])
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          description: "Prometheus has no metrics of a running member. Start the members, or check the scrape configuration."
+      - alert: RaftKVMemberNotScraped
+        expr: >-
+          max by (cluster, namespace, job, Remote)
+          (etcd_network_active_peers == 1 and ignoring (Local, Remote) raftkv_connections)
+          unless on (cluster, namespace, job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "Member {{ $labels.Remote }} of {{ $labels.job }} runs, but Prometheus has no metrics of it. Check the scrape configuration."
+      - alert: RaftKVMemberCrashing
+        expr: raftkv_recent_crashes >= 3 and time() - process_start_time_seconds < 3600
+        labels: { severity: warning }
+        annotations:
+          description: "{{ $labels.instance }} has crashed {{ $value }} times within a day. Read its log, and check its memory limit."
+      # Members are scraped at different moments. Without the offset, a busy cluster would seem to lag.
+      - alert: RaftKVMemberBehind
+        expr: >-
+          max by (cluster, namespace, job) (etcd_server_proposals_applied_total offset 2m)
+          - on (cluster, namespace, job) group_right () etcd_server_proposals_applied_total > 10000
+          and raftkv_connections
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "{{ $labels.instance }} lags behind the other members. Check its disk, CPU and network."
+      # The limit stands for three failovers, because increase() extrapolates. Transfers, as in a rollout, do not count.
+      - alert: RaftKVFrequentElections
+        expr: sum by (cluster, namespace, job) (increase(raftkv_failovers_total[15m])) > 2.5
+        labels: { severity: warning }
+        annotations:
+          description: "{{ $labels.job }} has lost its leader repeatedly within 15 minutes. raftkv events shows the causes."
+      - alert: RaftKVLinkSlow
+        expr: >-
+          rate(etcd_network_peer_round_trip_time_seconds_sum[5m]) / rate(etcd_network_peer_round_trip_time_seconds_count[5m]) > 0.15
+          and ignoring (To) raftkv_connections
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "Heartbeats from {{ $labels.instance }} to member {{ $labels.To }} take over 150 ms. Check the network, and the load of both."
+      # The wait is longer than the window, so that one burst of errors raises no alert.
+      - alert: RaftKVCallsFailing
+        expr: rate(raftkv_calls_failed_total[5m]) / rate(raftkv_calls_total[5m]) > 0.05
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          description: "{{ $value | humanizePercentage }} of the {{ $labels.kind }} calls at {{ $labels.instance }} fail. Run raftkv check."
+      - alert: RaftKVCallsSlow
+        expr: >-
+          histogram_quantile(0.99, sum without (grpc_method)
+          (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV",grpc_type="unary",grpc_method!="Compact"}[5m]))) > 1
+          and ignoring (grpc_service, grpc_type) raftkv_connections
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "Over 1 % of the reads and writes at {{ $labels.instance }} take more than a second. Its log lists the slow calls."
+      # Without a quota, this share is that of the disk, which RaftKVDiskAlmostFull reports.
+      - alert: RaftKVQuotaAlmostFull
+        expr: >-
+          etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes >= 0.9 and raftkv_connections
+          unless raftkv_segment_bytes / (raftkv_segment_bytes + raftkv_disk_free_bytes) >= 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          description: "{{ $labels.instance }} uses 90 % of its quota. Delete keys and compact, or raise the quota."
+      - alert: RaftKVQuotaExceeded
+        expr: max by (cluster, namespace, job) (raftkv_alarm{type="NOSPACE"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          description: "The alarm NOSPACE blocks writes to {{ $labels.job }}. Run raftkv check."
+      - alert: RaftKVCorrupt
+        expr: max by (cluster, namespace, job) (raftkv_alarm{type="CORRUPT"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          description: "The alarm CORRUPT blocks writes to {{ $labels.job }}. Run raftkv check."
+      - alert: RaftKVValuesDamaged
+        expr: raftkv_damaged_values > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          description: "{{ $labels.instance }} has damaged values that it could not repair. Run raftkv check."
+      # A repair during a start comes before the first scrape, so it may show no increase. Rebuilds are counted across starts.
       - alert: RaftKVDamageRepaired
-        expr: sum without (kind) (increase(raftkv_repairs_total[1h])) > 0
+        expr: >-
+          sum without (kind) (increase(raftkv_repairs_total[1h])) > 0
+          or (sum without (kind) (raftkv_repairs_total{kind!="rebuild"}) > 0 and time() - process_start_time_seconds < 3600)
         labels: { severity: warning }
         annotations:
           description: "{{ $labels.instance }} has repaired damage in its files. Read its log, and check its disk."
@@ -77,6 +186,13 @@ groups:
         labels: { severity: critical }
         annotations:
           description: "The disk of {{ $labels.instance }} is full. Delete keys and compact, or free disk space."
+      # An idle member reports one slow burst for five minutes.
+      - alert: RaftKVDiskSlow
+        expr: raftkv_disk_slow == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "The fsyncs of {{ $labels.instance }} take over 100 ms. Stop other work on its disk, or use a faster one."
       - alert: RaftKVDiskHangs
         expr: raftkv_disk_stalled == 1
         for: 1m

@@ -161,7 +161,7 @@ follow:
     requests: { cpu: 100m, memory: 128Mi }
     limits: { memory: 512Mi }
 
-# These need the Prometheus Operator. Port 2381 of each member serves /metrics in any case.
+# The monitor and the rules need the Prometheus Operator. Port 2381 of each member serves /metrics in any case.
 metrics:
   serviceMonitor:
     enabled: false
@@ -171,6 +171,11 @@ metrics:
   prometheusRule:
     enabled: false
     labels: {}
+  # dashboard.json in a ConfigMap with the label grafana_dashboard: "1", which Grafana's sidecar looks for.
+  dashboard:
+    enabled: false
+    labels: {}
+    annotations: {}
 
 # How you name this chart to Helm, or its parent if it is a subchart. It appears in the commands that members of release 0.5 print.
 chartReference: ./chart

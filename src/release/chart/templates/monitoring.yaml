@@ -9,7 +9,9 @@ kind: ServiceMonitor
 spec:
   selector:
     matchLabels:
-      {{- include "raftkv.selector" (list . "") | nindent 6 }}
+      {{- /* Not raftkv.selector: with fromManifests, it also matches the Services of other releases. */}}
+      app.kubernetes.io/name: {{ include "raftkv.app" . }}
+      app.kubernetes.io/instance: {{ quote .Release.Name }}
       app.kubernetes.io/component: members
   endpoints:
     - port: metrics
@@ -19,12 +21,12 @@ spec:
         - { action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }
 {{- end }}
 {{- if .Values.metrics.prometheusRule.enabled }}
-{{- /* Without these labels, the rules would also fire for other releases, and for the etcd of Kubernetes. */}}
+{{- /* Without these labels, the rules would also fire for other releases. */}}
 {{- $own := printf "namespace=%q,job=%q" .Release.Namespace (include "raftkv.headless" .) }}
 {{- $alerts := .Files.Get "alerts.yaml" | fromYaml }}
 {{- range $alerts.groups }}
 {{- range .rules }}
-{{- $_ := set . "expr" (regexReplaceAll "\\b(up|(raftkv|etcd|process)_\\w+)\\b" .expr (printf "${1}{%s}" $own) | replace "}{" ",") }}
+{{- $_ := set . "expr" (regexReplaceAll "\\b((raftkv|etcd|grpc_server|process)_\\w+)\\b" .expr (printf "${1}{%s}" $own) | replace "}{" ",") }}
 {{- end }}
 {{- end }}
 ---
@@ -36,4 +38,31 @@ kind: PrometheusRule
     {{- end }}
 spec:
   {{- toYaml $alerts | nindent 2 }}
+{{- end }}
+{{- /* With --reuse-values, an installation of release 0.5 has no defaults under metrics.dashboard. */}}
+{{- if (.Values.metrics.dashboard).enabled }}
+{{- /* Grafana needs a distinct file name, uid and title for each release. */}}
+{{- $id := printf "%s.%s" .Release.Namespace $name }}
+{{- $dashboard := .Files.Get "dashboard.json" | fromJson }}
+{{- $_ := set $dashboard "uid" (print "raftkv-" (sha256sum $id | trunc 16)) }}
+{{- $_ = set $dashboard "title" (printf "RaftKV %s/%s" .Release.Namespace $name) }}
+{{- $constants := dict "namespace" .Release.Namespace "job" (include "raftkv.headless" .) }}
+{{- $variables := list }}
+{{- range $variable := $dashboard.templating.list }}
+{{- with get $constants .name }}
+{{- $variable = dict "name" $variable.name "type" "constant" "query" . "hide" 2 }}
+{{- end }}
+{{- $variables = append $variables $variable }}
+{{- end }}
+{{- $_ = set $dashboard.templating "list" $variables }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "raftkv.metadata" (list . (print $name "-dashboard")) }}
+    {{- merge dict (.Values.metrics.dashboard.labels | default dict) (dict "grafana_dashboard" "1") | toYaml | nindent 4 }}
+  {{- with .Values.metrics.dashboard.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+data:
+  {{ $id }}.json: {{ toJson $dashboard | quote }}
 {{- end }}
