@@ -97,11 +97,11 @@ test("etcd's dashboards and alerts find their metrics", async () => {
 onlyRaftKv.test("etcd's alerts see no calls between servers, and no waits for a lock", async () => {
   await cluster.client().call("Lock/Lock", { name: bytes("lock") });
   const series = (await Promise.all([0, 1, 2].map((id) => metrics(id)))).flatMap((all) =>
-    all.keys().toArray(),
+    Array.from(all, ([name, value]) => `${name} ${value}`),
   );
   const count = (pattern: RegExp): number => series.filter((name) => pattern.test(name)).length;
   expect(count(/^grpc_server_.*"(?:AppendEntries|RequestVote|ReadIndex|Forward|Publish)"/)).toBe(0);
-  expect(count(/^grpc_server_started_total.*"Lock"/)).toBe(1);
+  expect(count(/^grpc_server_started_total.*"Lock"\} [1-9]/)).toBe(1);
   expect(count(/_seconds_bucket.*"Lock"/)).toBe(0);
   await cluster.client().call("KV/DeleteRange", { key: bytes("lock/"), range_end: bytes("lock0") });
 });
