@@ -160,11 +160,12 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  * This happens once in a term, because the rival may be the only server that reaches a majority.
  */
 function overtake(state: RaftState): void {
-  if (hasLiveLeader(state) || state.role.kind === "candidate") return;
+  if (hasLiveLeader(state)) return;
   if (state.earlyElection !== null || state.overtookInTerm === state.currentTerm) return;
   state.overtookInTerm = state.currentTerm;
   beginEarlyElection(state);
-  stand(state);
+  if (state.role.kind === "candidate") awaitVotes(state);
+  else stand(state);
 }
 
 /** In an early election, yields to a rival that got this server's pre-vote, or asks a later rival for its own. */

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { command } from "../../../src/sim/scenario/text-command.ts";
 import { TestServer } from "./harness.ts";
-import { accepted, appendEntries, logOf, requestVote } from "./raft-values.ts";
+import { accepted, appendEntries, logOf, requestVote, timeoutNow } from "./raft-values.ts";
 
 const options = { electionTimeoutMs: 1000, maxBatchEntries: 2 };
 
@@ -100,3 +100,12 @@ test.each([
     expect(requests.map(({ to }) => to)).toEqual(receivers);
   },
 );
+
+test("E16: the successor of a transfer denies a rival with a longer timeout while it waits for votes", () => {
+  const server = following();
+  server.answerTo(timeoutNow(1, 3));
+  const request = { ...requestVote(3, 0, [2, 1], { preVote: true }), electionTimeoutMs: 5000 };
+  expect(server.answerTo(request)).toMatchObject({ voteGranted: false });
+  server.tick(9);
+  expect(server.status).toMatchObject({ role: "candidate", currentTerm: 2 });
+});
