@@ -68,7 +68,10 @@ export class Observer {
     const unasked = this.decideWith(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    return this.decideWith(local, await this.survey(local, await this.askWanted()));
+    // The only voter waits a limited time for the record, and a backoff would hide a platform that returns within it.
+    const isAboutToServe = local.kind === "files" && local.phase === "opened";
+    const wanted = await this.askWanted(isAboutToServe ? undefined : FRESH);
+    return this.decideWith(local, await this.survey(local, wanted));
   }
 
   decideWith(local: Local, survey: Survey | null): Decision {
@@ -91,7 +94,7 @@ export class Observer {
   }
 
   /** Reads the platform, or looks the founders up. */
-  async askWanted(poll: Poll = FRESH): Promise<Wanted> {
+  async askWanted(poll?: Poll): Promise<Wanted> {
     const { intent } = this.#options;
     if (intent.kind === "manual") return NOBODY_ASKED;
     try {

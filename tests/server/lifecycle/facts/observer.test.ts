@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import { Callers } from "../../../../src/server/lifecycle/facts/callers.ts";
 import { Observer } from "../../../../src/server/lifecycle/facts/observer.ts";
 import { examineLog } from "../../../../src/server/lifecycle/facts/read-local.ts";
@@ -23,7 +24,7 @@ async function observing(platform: Platform | null = null) {
     await peers.outcomeOf(survey, 100);
     return observer.decideWith(local, await survey).facts;
   };
-  return { peers, observer, observe };
+  return { peers, local, observer, observe };
 }
 
 test.each([
@@ -84,4 +85,20 @@ test.each<[Partial<OwnFiles>, boolean]>([
   const peers = new ScriptedPeers();
   const log = await examineLog(peers.server, { ...(await createFiles(peers)), ...fields });
   expect(log).toMatchObject({ mayVote, isBlank: false, members: voters(0, 1, 2) });
+});
+
+test.each([
+  ["opened", true],
+  ["closed", false],
+] as const)("with %s files, a member reads its platform in spite of a backoff: %p", async (phase, reads) => {
+  const { peers, observer, local } = await observing({
+    ...SILENT_PLATFORM,
+    async read(poll) {
+      if (poll !== undefined) throw new RaftKvError("unavailable", "backing off");
+      return { wantedSize: 1, record: null, order: "" };
+    },
+  });
+  const decision = observer.decide({ ...local, phase });
+  await peers.outcomeOf(decision, 10_000);
+  expect((await decision).facts.survey?.view !== null).toBe(reads);
 });
