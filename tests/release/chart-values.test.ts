@@ -37,6 +37,7 @@ const NEEDS: Readonly<Record<string, string>> = {
   "tls.caSecret": "tls.existingSecret=mine",
   "tls.certManager": "tls.certManager.enabled=true",
   "backup.persistence": "backup.archive=s3://b/p",
+  ignoreGlobal: "global.storageClass=fast",
   restore: "recover=a:restore",
   follow: FOLLOW,
   metrics: Object.keys(SCHEMA.properties?.["metrics"]?.properties ?? {})
@@ -215,9 +216,15 @@ longTest.each<[string, Live]>([
 
 longTest.each<[string, Live]>([
   ["recover=a:restore", {}],
+  ["replicaCount=0", {}],
   ["", { "PersistentVolumeClaim/data-raftkv-4": { metadata: {} } }],
 ])("an install with %p over a record and %j goes on", async (values, live) => {
   expect((await renderOver({ ...RECORD, ...live }, values)).notes).not.toContain("delete");
+});
+
+longTest("an install without persistence does not take existing claims for gone", async () => {
+  const live = { ...RECORD, "PersistentVolumeClaim/data-raftkv-1": { metadata: {} } };
+  await expect(renderOver(live, "persistence.enabled=false")).rejects.toThrow("persistence.enabled=true");
 });
 
 longTest.each([

@@ -97,3 +97,19 @@ longTest.each([
     }
   },
 );
+
+longTest.each(["storageClass", "defaultStorageClass"])(
+  "without a view of the cluster, ignoreGlobal keeps the image and the claims of 0.5 in spite of global.%s",
+  async (key) => {
+    await using released = await temporaryDirectory();
+    await $`git archive ${RELEASED_CHART} | tar -x -C ${released.path}`.cwd(ROOT);
+    const values = `global.${key}=fast,global.imageRegistry=mirror.example.com,global.imagePullSecrets={a}`;
+    const installed = await render(values, released.path);
+    const upgraded = await render(`${values},ignoreGlobal=true`);
+
+    expect(upgraded).toEqual(await render(""));
+    expect(repositoryOf(upgraded)).toBe(repositoryOf(installed));
+    for (const name of ["StatefulSet/raftkv", "StatefulSet/raftkv-backup"])
+      expect(immutableFields(upgraded).get(name)).toEqual(immutableFields(installed).get(name));
+  },
+);

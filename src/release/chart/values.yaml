@@ -7,6 +7,9 @@ global: {}
 #  # Or defaultStorageClass. An existing StatefulSet keeps its class.
 #  storageClass: fast
 
+# If true, the values under "global" have no effect on this chart, as in release 0.5.
+ignoreGlobal: false
+
 # The number of members. An upgrade keeps a size above 0 from "kubectl scale" unless this value changes.
 replicaCount: 3
 

@@ -3,7 +3,7 @@
 {{/* Takes a list of the context and a key. */}}
 {{- define "raftkv.global" -}}
 {{- $value := get ((first .).Values.global | default dict) (last .) -}}
-{{ if kindIs "string" $value }}{{ $value }}{{ end }}
+{{ if and (kindIs "string" $value) (not (first .).Values.ignoreGlobal) }}{{ $value }}{{ end }}
 {{- end }}
 
 {{/* Release 0.5 ignores global.imageRegistry, so that registry may lack the image. Its installations go on ignoring it until it changes. */}}
@@ -29,6 +29,7 @@
 {{/* Returns JSON. Charts list the global Secrets as names, or as objects with a name. */}}
 {{- define "raftkv.pullSecrets" -}}
 {{- $global := (.Values.global).imagePullSecrets -}}
+{{- if .Values.ignoreGlobal }}{{ $global = list }}{{ end -}}
 {{- $secrets := list -}}
 {{- range concat (.Values.image.pullSecrets | default list) (kindIs "slice" $global | ternary $global (list $global)) -}}
   {{- $name := . -}}

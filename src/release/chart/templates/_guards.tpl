@@ -43,14 +43,18 @@
   {{- fail (printf "podSecurityContext.%s is no field of a pod's securityContext" .) -}}
 {{- end -}}
 {{- $cluster := dig "data" "clusterId" "" (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster")) -}}
-{{- if and $cluster (ne $cluster (regexFind "^[^:@]*" .Values.recover)) -}}
+{{- if and $cluster (gt (int .Values.replicaCount) 0) (ne $cluster (regexFind "^[^:@]*" .Values.recover)) -}}
   {{- $mayHaveData := false -}}
+  {{- $hasClaims := false -}}
   {{- range include "raftkv.podNames" . | fromJsonArray -}}
     {{- $holder := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" .) -}}
+    {{- if and $holder (not $holder.metadata.deletionTimestamp) }}{{ $hasClaims = true }}{{ end -}}
     {{- if not $.Values.persistence.enabled }}{{ $holder = lookup "v1" "Pod" $.Release.Namespace . }}{{ end -}}
     {{- if and $holder (not $holder.metadata.deletionTimestamp) }}{{ $mayHaveData = true }}{{ end -}}
   {{- end -}}
-  {{- if not $mayHaveData -}}
+  {{- if and $hasClaims (not $mayHaveData) -}}
+    {{- fail (printf "an earlier cluster has left its volume claims. To keep its data, set %spersistence.enabled=true. To start afresh, follow \"Uninstalling\" in the manual" (include "raftkv.valuesPrefix" .)) -}}
+  {{- else if not $mayHaveData -}}
     {{- fail (cat
       (printf "the ConfigMap %s-cluster is left from an earlier cluster whose volume claims are gone, so the pods would wait for its data." $name)
       (printf "To start afresh, run \"kubectl delete configmap %s-cluster -n %s\", and install again." $name .Release.Namespace)
