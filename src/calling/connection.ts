@@ -37,6 +37,10 @@ const PROBE: Backoff = { firstMs: 1000, maxMs: 16_000 };
  */
 const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
+/** Between two looks for a cluster that was replaced. */
+const RETURN: Backoff = { firstMs: 1000, maxMs: 60_000 };
+const RETURN_CALL_MS = 5000;
+
 export interface ConnectionSettings extends Dialing {
   /** "host:port" */
   readonly addresses: readonly string[];
@@ -100,6 +104,8 @@ export class Connection {
   readonly #replacement: Replacement;
   #replaced = new AbortController();
   #successor: Connection | null = null;
+  /** The connection that the program has made, of which this one may be a successor. */
+  #original: Connection = this;
   /** A successor logs in before its first call, which would otherwise run as the user of the certificate. */
   #needsLogin = false;
 
@@ -121,9 +127,11 @@ export class Connection {
     return this.#replaced.signal;
   }
 
-  /** For work that can start over: the connection to the latest replacement of the cluster, or else this one. It closes with this one. */
+  /** For work that can start over: the connection to the latest replacement of the cluster, or else the original one. */
   get latest(): Connection {
-    return this.#successor?.latest ?? this;
+    let latest = this.#original;
+    while (latest.#successor !== null) latest = latest.#successor;
+    return latest;
   }
 
   /** The endpoint that calls use now; null if it has failed. */
@@ -185,9 +193,11 @@ export class Connection {
   /** Rejects with KvError if addresses that answer at once are of different RaftKV clusters. Two clients could each choose one. */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
-    if (addresses.length === 1 || this.#endpoint?.isRaftKv !== true) return;
+    if (addresses.length === 1) return;
+    const isRaftKv = this.#endpoint?.isRaftKv === true;
     const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
-    await Promise.allSettled(endpoints.map((each) => each.open(this.closed).then(() => each.abandon())));
+    await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
+    if (!isRaftKv) return;
     const byScope = new Map(
       endpoints.flatMap(({ retryScope, address }) =>
         retryScope === undefined ? [] : [[retryScope, address]],
@@ -205,6 +215,17 @@ export class Connection {
   close(): void {
     this.#closing.abort(new KvError("closed", "the client is closed"));
     this.#endpoint?.abandon();
+  }
+
+  /** Opens an endpoint only to learn what it is. etcd reports no scope, so its members are known by their cluster id. */
+  async #survey(endpoint: Endpoint): Promise<void> {
+    await endpoint.open(this.closed);
+    if (!endpoint.isRaftKv) {
+      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE.firstMs));
+      if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
+        this.#replacement.recordOwn(endpoint.address);
+    }
+    endpoint.abandon();
   }
 
   async #call<Request, Response extends object>(
@@ -268,6 +289,7 @@ export class Connection {
       this.#requireTime(budget, call.last);
       if (this.endpoint === null)
         await within(this.#open(), budget).catch((error: KvError) => {
+          this.#replacement.recordFailure(error);
           if (call.foreign.length > 0) return;
           if (error.code === "unauthenticated") throw error;
           call.last = error;
@@ -346,6 +368,7 @@ export class Connection {
       return attempt;
     }
     const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : otherCluster(endpoint.address);
+    this.#replacement.recordFailure(failure.error);
     if (write !== null && failure.effect !== "none") write.isDoubtful = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
@@ -372,8 +395,7 @@ export class Connection {
   #trackReplacement(address: string, clusterId: bigint): void {
     if (clusterId === this.#clusterId) {
       this.#replacement.recordOwn(address);
-      if (this.#successor !== null) this.#replaced = new AbortController();
-      this.#successor = null;
+      this.#dismissSuccessor();
     } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
       const successor = new Connection({
         ...this.#settings,
@@ -381,11 +403,34 @@ export class Connection {
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
+      successor.#original = this.#original;
       for (const each of this.#replacement.memberAddresses) successor.#replacement.recordOwn(each);
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
       this.#replaced.abort();
+      void this.#lookForReturn(successor.closed);
     }
+  }
+
+  /** The replacement may be a stranger that has answered during an outage, and the program may make no call that would find that out. */
+  async #lookForReturn(signal: AbortSignal): Promise<void> {
+    for (let looks = 1; ; looks++) {
+      // Unlike `sleep`, this timer lets the program exit.
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(RETURN, looks)).unref());
+      if (signal.aborted) return;
+      await this.read(RPCS.members, {}, budgetOf({ signal }, RETURN_CALL_MS)).catch(() => {});
+    }
+  }
+
+  /** The work of all successors starts over with this connection. */
+  #dismissSuccessor(): void {
+    const successor = this.#successor;
+    if (successor === null) return;
+    this.#successor = null;
+    this.#replaced = new AbortController();
+    successor.#dismissSuccessor();
+    successor.#replaced.abort();
+    successor.close();
   }
 
   /** Returns why a write cannot go to an endpoint that has reported no scope, or null if it can. */

@@ -1,6 +1,6 @@
 /** Tells a cluster that has replaced a client's own, as after a restore, from an unrelated one behind a wrong address. */
 
-/** While some addresses do not answer, the client's cluster gets this long to elect a leader there. */
+/** While some addresses do not answer, the client's cluster gets this long to return there. */
 const PATIENCE_MS = 5000;
 
 export class Replacement {
@@ -17,6 +17,11 @@ export class Replacement {
   recordOwn(address: string): void {
     this.memberAddresses.add(address);
     if (this.#foreignSinceMs.size > 0) this.#foreignSinceMs.clear();
+  }
+
+  /** A member without a leader names no cluster. It may be of the client's cluster, which then has only lost its majority. */
+  recordFailure({ message }: Error): void {
+    if (message.includes("no leader")) this.#foreignSinceMs.clear();
   }
 
   /** Returns whether the cluster at this address has replaced the client's cluster. */

@@ -3880,6 +3880,10 @@ class Replacement {
     if (this.#foreignSinceMs.size > 0)
       this.#foreignSinceMs.clear();
   }
+  recordFailure({ message }) {
+    if (message.includes("no leader"))
+      this.#foreignSinceMs.clear();
+  }
   recordForeign(address, nowMs) {
     const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
     this.#foreignSinceMs.set(address, sinceMs);
@@ -3920,6 +3924,8 @@ class WriteIds {
 var RETRY4 = { firstMs: 10, maxMs: 250 };
 var PROBE = { firstMs: 1000, maxMs: 16000 };
 var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
+var RETURN = { firstMs: 1000, maxMs: 60000 };
+var RETURN_CALL_MS = 5000;
 
 class Connection {
   startingWatches = new Set;
@@ -3944,6 +3950,7 @@ class Connection {
   #replacement;
   #replaced = new AbortController;
   #successor = null;
+  #original = this;
   #needsLogin = false;
   constructor(settings) {
     const { login: account } = settings;
@@ -3960,7 +3967,10 @@ class Connection {
     return this.#replaced.signal;
   }
   get latest() {
-    return this.#successor?.latest ?? this;
+    let latest = this.#original;
+    while (latest.#successor !== null)
+      latest = latest.#successor;
+    return latest;
   }
   get endpoint() {
     return this.#endpoint?.isUsable === true ? this.#endpoint : null;
@@ -4001,10 +4011,13 @@ class Connection {
   }
   async requireOneCluster() {
     const { addresses } = this.#settings;
-    if (addresses.length === 1 || this.#endpoint?.isRaftKv !== true)
+    if (addresses.length === 1)
       return;
+    const isRaftKv = this.#endpoint?.isRaftKv === true;
     const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
-    await Promise.allSettled(endpoints.map((each) => each.open(this.closed).then(() => each.abandon())));
+    await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
+    if (!isRaftKv)
+      return;
     const byScope = new Map(endpoints.flatMap(({ retryScope, address }) => retryScope === undefined ? [] : [[retryScope, address]]));
     if (byScope.size > 1)
       throw new KvError("invalidArgument", `${[...byScope.values()].join(" and ")} belong to different clusters`);
@@ -4015,6 +4028,15 @@ class Connection {
   close() {
     this.#closing.abort(new KvError("closed", "the client is closed"));
     this.#endpoint?.abandon();
+  }
+  async #survey(endpoint) {
+    await endpoint.open(this.closed);
+    if (!endpoint.isRaftKv) {
+      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE.firstMs));
+      if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
+        this.#replacement.recordOwn(endpoint.address);
+    }
+    endpoint.abandon();
   }
   async #call(rpc, request, budget, write) {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
@@ -4068,6 +4090,7 @@ class Connection {
       this.#requireTime(budget, call.last);
       if (this.endpoint === null)
         await within(this.#open(), budget).catch((error) => {
+          this.#replacement.recordFailure(error);
           if (call.foreign.length > 0)
             return;
           if (error.code === "unauthenticated")
@@ -4137,6 +4160,7 @@ class Connection {
       return attempt;
     }
     const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : otherCluster(endpoint.address);
+    this.#replacement.recordFailure(failure.error);
     if (write !== null && failure.effect !== "none")
       write.isDoubtful = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
@@ -4158,9 +4182,7 @@ class Connection {
   #trackReplacement(address, clusterId) {
     if (clusterId === this.#clusterId) {
       this.#replacement.recordOwn(address);
-      if (this.#successor !== null)
-        this.#replaced = new AbortController;
-      this.#successor = null;
+      this.#dismissSuccessor();
     } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
       const successor = new Connection({
         ...this.#settings,
@@ -4168,12 +4190,32 @@ class Connection {
       });
       successor.#clusterId = clusterId;
       successor.#needsLogin = true;
+      successor.#original = this.#original;
       for (const each of this.#replacement.memberAddresses)
         successor.#replacement.recordOwn(each);
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
       this.#replaced.abort();
+      this.#lookForReturn(successor.closed);
     }
+  }
+  async #lookForReturn(signal) {
+    for (let looks = 1;; looks++) {
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(RETURN, looks)).unref());
+      if (signal.aborted)
+        return;
+      await this.read(RPCS.members, {}, budgetOf({ signal }, RETURN_CALL_MS)).catch(() => {});
+    }
+  }
+  #dismissSuccessor() {
+    const successor = this.#successor;
+    if (successor === null)
+      return;
+    this.#successor = null;
+    this.#replaced = new AbortController;
+    successor.#dismissSuccessor();
+    successor.#replaced.abort();
+    successor.close();
   }
   async #awaitScope(write, endpoint, budget) {
     await within(endpoint.askForScope(), budget);

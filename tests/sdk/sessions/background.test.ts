@@ -49,22 +49,44 @@ test("a lease ends at its first renewal after a restore", async () => {
 });
 
 test.each([
-  ["moves to a cluster that has replaced a member", true, 7000, true],
-  ["stays if its cluster returns after an election", true, 3000, false],
-  ["stays out of a cluster at an address that never was a member's", false, 7000, false],
-])("a registration %s", async (_, wasMember, outageMs, moves) => {
+  ["moves to a cluster that has replaced a member", true, LOST_ANSWER, 7000, true],
+  ["stays if its cluster returns after a restart", true, LOST_ANSWER, 3000, false],
+  ["stays while a member waits for a leader", true, WITHOUT_LEADER, 20_000, false],
+  ["stays out of a cluster at an address that never was a member's", false, LOST_ANSWER, 7000, false],
+])("a registration %s", async (_, wasMember, refusal, outageMs, moves) => {
+  for (const isEtcd of [false, true]) {
+    using servers = new ScriptedServers();
+    recordWarnings();
+    if (isEtcd) for (const server of [servers.a, servers.b]) server.identity = null;
+    const connection = servers.connect({ timeoutMs: 1000 });
+    const registration = await servers.resultOf(newClient(connection).register("k", "", { ttl }));
+    if (!wasMember && isEtcd) servers.b.clusterId = 2n;
+    else if (!wasMember) servers.b.refuse("", LOST_ANSWER, 1);
+    await servers.resultOf(connection.requireOneCluster());
+    servers.b.clusterId = 2n;
+    servers.a.refuse("", refusal);
+    await servers.pass(outageMs);
+    servers.a.before = () => {};
+    await servers.pass(5000);
+    expect([registration.isRegistered, servers.callsOf("b Txn").length > 0]).toEqual([true, moves]);
+  }
+});
+
+test("a registration and a mirror leave a stranger when their own cluster returns", async () => {
   using servers = new ScriptedServers();
   recordWarnings();
   const connection = servers.connect({ timeoutMs: 1000 });
-  const registration = await servers.resultOf(newClient(connection).register("k", "", { ttl }));
-  if (!wasMember) servers.b.refuse("", LOST_ANSWER, 1);
+  const kv = newClient(connection);
+  const registration = await servers.resultOf(kv.register("k", "", { ttl }));
+  const mirror = await servers.resultOf(kv.mirror({ prefix: "k" }));
   await servers.resultOf(connection.requireOneCluster());
   servers.b.clusterId = 2n;
-  servers.a.refuse("", WITHOUT_LEADER);
-  await servers.pass(outageMs);
+  servers.a.refuse("", LOST_ANSWER);
+  await servers.pass(10_000);
+  expect(servers.callsOf("b Txn")).not.toEqual([]);
   servers.a.before = () => {};
-  await servers.pass(3000);
-  expect([registration.isRegistered, servers.callsOf("b Txn").length > 0]).toEqual([true, moves]);
+  await servers.pass(15_000);
+  expect([registration.isRegistered, mirror.isInTouch, servers.b.connections]).toEqual([true, true, 0]);
 });
 
 test("a registration and a mirror start over if the revision falls under the same cluster id, as with etcd", async () => {
