@@ -10,7 +10,7 @@ import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
 import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
-import { selfCommand } from "./base/self-command.ts";
+import { selfCommand } from "./base/process/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
 import { hasOption } from "./cli/has-option.ts";
 

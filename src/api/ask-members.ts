@@ -6,7 +6,7 @@ import type { Identity } from "../engine/storage/identity.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Recipient } from "../net/wire/wire.ts";
 import type { ServiceName } from "../net/wire/definition.ts";
-import type { CurrentCluster } from "../client/current-cluster.ts";
+import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { passOn } from "./pass-on.ts";
 
 /** A member that takes longer is named as missing. */

@@ -1,4 +1,4 @@
-import { pause, type Clock } from "../engine/node/clock.ts";
+import { pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ChangeOutcome } from "../engine/node/pending-proposals.ts";
 import { memberOf, type ConfigurationChange } from "../engine/raft/configuration.ts";

@@ -14,7 +14,7 @@ import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
-import type { Addresses } from "../client/addresses.ts";
+import type { Addresses } from "../net/member-addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 

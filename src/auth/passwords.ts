@@ -9,7 +9,7 @@
 import { createHmac } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
 import { bcryptCost } from "../engine/kv/auth/password-hash.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
+import { pause, type Clock } from "../base/clock.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 

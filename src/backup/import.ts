@@ -1,7 +1,7 @@
 import { textOf } from "../base/byte-string.ts";
 import { RaftKvError } from "../base/errors.ts";
-import type { EtcdClient } from "../client/etcd-client.ts";
-import type { FrontendClient } from "../client/frontend-client.ts";
+import type { EtcdClient } from "../cli-client/etcd-client.ts";
+import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_ANSWER_BYTES } from "../engine/kv/log-rules.ts";
 import { countGarbage } from "./garbage.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
-import { checkReply, type FrontendClient } from "../client/frontend-client.ts";
+import { checkReply, type FrontendClient } from "../cli-client/frontend-client.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";

@@ -1,6 +1,6 @@
 /** The calls that wait for a rate at a member. They give back their room, so that other calls pass them. */
 import { announceDelay, CROWDED } from "../api/limits/delay-notice.ts";
-import type { FrontendReply } from "../client/frontend-reply.ts";
+import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";

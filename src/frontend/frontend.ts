@@ -3,7 +3,7 @@
  * machine or is pointed at servers that run elsewhere. In the second case it has no files.
  */
 import type { Authenticator } from "../auth/identity.ts";
-import { selfCommand } from "../base/self-command.ts";
+import { selfCommand } from "../base/process/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { findCluster, seedAddresses, type Seed } from "./seed-search.ts";
@@ -28,11 +28,11 @@ import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { latestUsers } from "../engine/storage/users-file.ts";
 import { AgentProcess } from "./supervisor/agent-process.ts";
 import { Supervisor, type SupervisorTimings, type SupervisorOptions } from "./supervisor/supervisor.ts";
-import { CurrentCluster } from "../client/current-cluster.ts";
+import { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
-import { Membership } from "../client/membership.ts";
+import { Membership } from "../leader-proxy/membership.ts";
 import { routedKeys, Router } from "./router.ts";
 import { comparisonHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";

@@ -9,11 +9,11 @@ import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
-import { isUncertain } from "../client/attempt-outcome.ts";
-import type { ClusterConnection } from "../client/cluster-connection.ts";
+import { isUncertain } from "../leader-proxy/attempt-outcome.ts";
+import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import type { ServerClient } from "../client/server-clients.ts";
-import type { CurrentCluster } from "../client/current-cluster.ts";
+import type { ServerClient } from "../leader-proxy/server-clients.ts";
+import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
 /** How long an election may take before clients that require a leader are told. */

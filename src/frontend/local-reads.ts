@@ -1,9 +1,9 @@
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
-import type { ServerClient } from "../client/server-clients.ts";
+import type { ServerClient } from "../leader-proxy/server-clients.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import type { AttemptOutcome } from "../client/attempt-outcome.ts";
-import type { ClusterConnection } from "../client/cluster-connection.ts";
-import type { CallResult, SendAttempt } from "../client/leader-call.ts";
+import type { AttemptOutcome } from "../leader-proxy/attempt-outcome.ts";
+import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
+import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
 
 /** How long a server counts as healthy or unhealthy after its last answer. */
 const HEALTH_MS = 1000;

@@ -24,11 +24,11 @@ import {
   passedOutcome,
   putOutcome,
   type AttemptOutcome,
-} from "../client/attempt-outcome.ts";
-import type { ClusterConnection } from "../client/cluster-connection.ts";
-import type { CurrentCluster } from "../client/current-cluster.ts";
-import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../client/frontend-reply.ts";
-import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../client/leader-call.ts";
+} from "../leader-proxy/attempt-outcome.ts";
+import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
+import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
+import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../leader-proxy/frontend-reply.ts";
+import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../leader-proxy/leader-call.ts";
 import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";

@@ -6,7 +6,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import { ofMeantCluster } from "../net/meant-cluster.ts";
-import type { AddressOverrides, Cluster } from "../client/cluster.ts";
+import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */
 export interface Seed {

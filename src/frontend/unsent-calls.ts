@@ -1,5 +1,5 @@
 import { expectedError } from "../base/errors.ts";
-import type { CurrentCluster } from "../client/current-cluster.ts";
+import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { callOnce } from "../net/probe.ts";
 import type { Router } from "./router.ts";
 

@@ -12,7 +12,7 @@ import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldIn } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
-import { coversEarlierAttempts, isUncertain } from "../client/attempt-outcome.ts";
+import { coversEarlierAttempts, isUncertain } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 import { decoded } from "../net/requests/request-cursor.ts";
 

@@ -1,4 +1,4 @@
-import type { Clock } from "../engine/node/clock.ts";
+import type { Clock } from "../base/clock.ts";
 import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
 
 /** About 25 days. The event loop runs a timer with a longer delay at once. */

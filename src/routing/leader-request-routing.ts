@@ -1,5 +1,5 @@
 /** Gets a question to the leader, and to the next one if the term changes before the answer. */
-import { pause } from "../engine/node/clock.ts";
+import { pause } from "../base/clock.ts";
 import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";

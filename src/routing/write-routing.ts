@@ -14,7 +14,7 @@ import { defined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
-import type { Clock, Timer } from "../engine/node/clock.ts";
+import type { Clock, Timer } from "../base/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
 import { Pipeline } from "../engine/node/pipeline.ts";

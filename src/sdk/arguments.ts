@@ -1,5 +1,5 @@
 /** Checks what a program passes, which need not be written in TypeScript. Every function throws KvError "invalidArgument". */
-import { invalidArgument } from "../calling/errors.ts";
+import { invalidArgument } from "../client-core/errors.ts";
 import type { Bytes, Keys, Lease } from "./types.ts";
 
 const LOWEST = Buffer.from([0]);

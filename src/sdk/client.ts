@@ -1,8 +1,8 @@
 import { bytesOf, keyOf, requireOptions } from "./arguments.ts";
-import { budgetOf, onAbort } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
+import { budgetOf, onAbort } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
 import { endable } from "./endable.ts";
-import { KvError } from "../calling/errors.ts";
+import { KvError } from "../client-core/errors.ts";
 import { CLOSE_MS, Holdings } from "./holdings.ts";
 import {
   acquire,

@@ -7,9 +7,9 @@ import { checkServerIdentity, connect, createSecureContext, type SecureContext }
 import * as grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
 import { bytesOf, requireOnly } from "./arguments.ts";
-import { hostOf, SocketChannel } from "../calling/channel.ts";
-import type { Dialing } from "../calling/endpoint.ts";
-import { invalidArgument } from "../calling/errors.ts";
+import { hostOf, SocketChannel } from "../client-core/channel.ts";
+import type { Dialing } from "../client-core/endpoint.ts";
+import { invalidArgument } from "../client-core/errors.ts";
 import type { ConnectOptions } from "./types.ts";
 
 type TlsOptions = NonNullable<ConnectOptions["tls"]>;

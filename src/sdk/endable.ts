@@ -1,4 +1,4 @@
-import { following } from "../calling/budget.ts";
+import { following } from "../client-core/budget.ts";
 
 /**
  * Returns the generator of `start`, whose `return()` and `throw()` first abort its signal. A plain generator queues both behind a pending

@@ -1,8 +1,8 @@
 /** The leases and locks of a client, and the order in which it gives them up when it closes. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { following, onAbort, sleep, within, type Budget } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError } from "../calling/errors.ts";
+import { following, onAbort, sleep, within, type Budget } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError } from "../client-core/errors.ts";
 import { HeldLease } from "./lease.ts";
 import type { HeldLock } from "./locks.ts";
 import { warn } from "./warning.ts";

@@ -1,14 +1,14 @@
 /** The module "raftkv": a client of RaftKV and of etcd, for Bun and Node.js 20. docs/clients.md is its reference. */
 import { requireOptions } from "./arguments.ts";
-import { within } from "../calling/budget.ts";
+import { within } from "../client-core/budget.ts";
 import { newClient } from "./client.ts";
-import { Connection } from "../calling/connection.ts";
+import { Connection } from "../client-core/connection.ts";
 import { dialingWith } from "./dialing.ts";
-import { KvError, hasCode, invalidArgument } from "../calling/errors.ts";
-import { RPCS } from "../calling/rpcs.ts";
+import { KvError, hasCode, invalidArgument } from "../client-core/errors.ts";
+import { RPCS } from "../client-core/rpcs.ts";
 import type { Client, ConnectOptions } from "./types.ts";
 
-export { KvError, type KvErrorCode } from "../calling/errors.ts";
+export { KvError, type KvErrorCode } from "../client-core/errors.ts";
 export type * from "./types.ts";
 
 const ENDPOINT = /^(?:(https?):\/\/)?((?:[\w.-]+|\[[\da-f:.]+\]):(\d{1,5}))\/?$/i;

@@ -1,9 +1,9 @@
 import type { LeaseGrantResponse } from "../../proto/etcd/rpc.ts";
 import { integerOf, requireOptions } from "./arguments.ts";
-import { following, leftMs, sleep, type Budget } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError, hasCode } from "../calling/errors.ts";
-import { RPCS } from "../calling/rpcs.ts";
+import { following, leftMs, sleep, type Budget } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError, hasCode } from "../client-core/errors.ts";
+import { RPCS } from "../client-core/rpcs.ts";
 import type { CallOptions, Lease } from "./types.ts";
 
 const DEFAULT_TTL_SECONDS = 15;

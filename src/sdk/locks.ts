@@ -4,11 +4,11 @@
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { bytesOf, keyOf, rangeOf, requireOptions, type Range } from "./arguments.ts";
-import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError, hasCode, invalidArgument } from "../calling/errors.ts";
+import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError, hasCode, invalidArgument } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
-import { RPCS, revisionOf } from "../calling/rpcs.ts";
+import { RPCS, revisionOf } from "../client-core/rpcs.ts";
 import { transact } from "./transaction.ts";
 import type { CallOptions, Guard, Leader, Lock } from "./types.ts";
 import { Watch, falseIfPassing } from "./watch.ts";

@@ -1,11 +1,11 @@
 /** A key that exists for as long as its process runs and reaches the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { following, onAbort, sleep, type Budget } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError, hasCode } from "../calling/errors.ts";
+import { following, onAbort, sleep, type Budget } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError, hasCode } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
 import { nextChange } from "./locks.ts";
-import { RPCS, revisionOf } from "../calling/rpcs.ts";
+import { RPCS, revisionOf } from "../client-core/rpcs.ts";
 import type { Registration } from "./types.ts";
 import { warn } from "./warning.ts";
 

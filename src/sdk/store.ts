@@ -1,12 +1,12 @@
 import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError, invalidArgument } from "../calling/errors.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError, invalidArgument } from "../client-core/errors.ts";
 import type { Holdings } from "./holdings.ts";
 import { grant } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeys } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
-import { RPCS, revisionOf } from "../calling/rpcs.ts";
+import { RPCS, revisionOf } from "../client-core/rpcs.ts";
 import { transact, transactionRequest } from "./transaction.ts";
 import type { Turns } from "./turns.ts";
 import type { Store } from "./types.ts";

@@ -1,10 +1,10 @@
 /** Builds etcd's transactions, and guards them by a lock. */
 import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../proto/etcd/rpc.ts";
 import { integerOf, keyOf, leaseIdOf, rangeOf, requireOnly } from "./arguments.ts";
-import type { Budget } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import { KvError, invalidArgument } from "../calling/errors.ts";
-import { RPCS, type Sent } from "../calling/rpcs.ts";
+import type { Budget } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import { KvError, invalidArgument } from "../client-core/errors.ts";
+import { RPCS, type Sent } from "../client-core/rpcs.ts";
 import type { Condition, Guard, Operation, Transaction } from "./types.ts";
 import type { Codec } from "./values.ts";
 

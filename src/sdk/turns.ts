@@ -6,7 +6,7 @@
  * has separate queues, one level deeper. So no wait forms a cycle.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { within, type Budget } from "../calling/budget.ts";
+import { within, type Budget } from "../client-core/budget.ts";
 
 /** A function can also await a later update that it has not started. So it holds up other views only this long, which leaves time for a retry. */
 const MAX_FUNCTION_MS = 2500;

@@ -1,6 +1,6 @@
 /** The surface of the client. Every name here is a promise to programs. */
-import type { CallOptions } from "../calling/budget.ts";
-import type { KvError } from "../calling/errors.ts";
+import type { CallOptions } from "../client-core/budget.ts";
+import type { KvError } from "../client-core/errors.ts";
 
 export interface ConnectOptions {
   /** "host:port" or URLs of members or frontends of one cluster. Default: 127.0.0.1:8001. */

@@ -3,7 +3,7 @@ import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
 import { bytesOf, kindOf } from "./arguments.ts";
-import { KvError, hasCode } from "../calling/errors.ts";
+import { KvError, hasCode } from "../client-core/errors.ts";
 import type { Bytes, Change, Entry, InvalidOptions, Schema } from "./types.ts";
 
 export interface Codec<Value, Input> {

@@ -6,15 +6,15 @@
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { errorNameOf, type ErrorName } from "../calling/error-names.ts";
+import { errorNameOf, type ErrorName } from "../client-core/error-names.ts";
 import { integerOf, type Range } from "./arguments.ts";
-import { following, onAbort, sleep } from "../calling/budget.ts";
-import type { Connection } from "../calling/connection.ts";
-import type { Endpoint } from "../calling/endpoint.ts";
-import { KvError, hasCode } from "../calling/errors.ts";
-import { failureOf } from "../calling/failure.ts";
+import { following, onAbort, sleep } from "../client-core/budget.ts";
+import type { Connection } from "../client-core/connection.ts";
+import type { Endpoint } from "../client-core/endpoint.ts";
+import { KvError, hasCode } from "../client-core/errors.ts";
+import { failureOf } from "../client-core/failure.ts";
 import { reportsProgress } from "./reading/progress.ts";
-import { RPCS, revisionOf } from "../calling/rpcs.ts";
+import { RPCS, revisionOf } from "../client-core/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
 /** Above this, the stream is closed until the consumer has caught up. Flow control would hold up the other calls of the connection. */

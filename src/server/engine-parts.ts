@@ -12,7 +12,7 @@ import { memberOf } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
-import type { Addresses } from "../client/addresses.ts";
+import type { Addresses } from "../net/member-addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { ServerProcess } from "./options.ts";

@@ -11,7 +11,7 @@ import { offerConnection, takeOffers } from "../net/grpc/server/offered-connecti
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
 import { reportMove } from "./membership/moved-member.ts";
-import { untilPollMs, type Clock } from "../engine/node/clock.ts";
+import { untilPollMs, type Clock } from "../base/clock.ts";
 
 const REFILL_MS = 100;
 /** An idle connection does not show that the other machine has restarted. */

@@ -11,7 +11,7 @@ import type { ByteString } from "../base/byte-string.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { Addresses } from "../client/addresses.ts";
+import type { Addresses } from "../net/member-addresses.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";

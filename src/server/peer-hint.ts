@@ -1,7 +1,7 @@
 /** Keeps the addresses of the other members outside the log and the checkpoint. */
 import { dirname } from "node:path";
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { PEER_HINT, serverFiles } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";

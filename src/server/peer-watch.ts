@@ -1,6 +1,6 @@
 /** Reports why a member cannot connect to another one, and tells the others where it is, in case their name servers do not. */
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll } from "../engine/node/clock.ts";
+import { nextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";

@@ -1,13 +1,13 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
 import { nullIfExpected } from "../base/errors.ts";
-import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Authenticator } from "../auth/identity.ts";
 import { callOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
-import type { Addresses } from "../client/addresses.ts";
+import type { Addresses } from "../net/member-addresses.ts";
 
 const RETRY_MS = 50;
 const REMOVAL_POLL_MS = 500;

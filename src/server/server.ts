@@ -12,7 +12,7 @@ import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
-import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import {
@@ -32,7 +32,7 @@ import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { SyncWatch } from "../api/metrics/sync-watch.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
-import { Addresses } from "../client/addresses.ts";
+import { Addresses } from "../net/member-addresses.ts";
 import { engineParts } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
 import { OpenPorts } from "./open-ports.ts";

@@ -7,7 +7,7 @@
  */
 import { remoteSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
-import { pause } from "../engine/node/clock.ts";
+import { pause } from "../base/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-proof.ts";

@@ -9,9 +9,9 @@ import {
   createClusterSecret,
   type SecretProofs,
 } from "../auth/cluster-secret.ts";
-import { cgroupMemoryBytes } from "../base/cgroup.ts";
+import { cgroupMemoryBytes } from "../base/process/cgroup.ts";
 import { createLogger, type Logger } from "../base/observability/logger.ts";
-import type { Clock } from "../engine/node/clock.ts";
+import type { Clock } from "../base/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { systemClock } from "../net/system-clock.ts";

@@ -1,12 +1,12 @@
 /** Decides how a new connection to the source brings the standby up to date, if it may. */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, refusal } from "./calling/calls.ts";
-import { alarmsOf, fenceOf } from "./calling/fence.ts";
+import { latestRevision, refusal } from "./rpc/calls.ts";
+import { alarmsOf, fenceOf } from "./rpc/fence.ts";
 import type { Connected } from "./claim.ts";
 import { continuationOf } from "./continuation.ts";
 import { catchUp, hold, keptData, load } from "./loading.ts";
-import { backlogBytes, hasSameLeader, positionOf } from "./calling/position.ts";
+import { backlogBytes, hasSameLeader, positionOf } from "./rpc/position.ts";
 import type { Task } from "./session.ts";
 import { snapshotWaitMs } from "./snapshot.ts";
 import { requireSource } from "./source.ts";

@@ -3,7 +3,7 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
-import { bytesOf, type Changes } from "./calling/changes.ts";
+import { bytesOf, type Changes } from "./rpc/changes.ts";
 import type { FollowParts } from "./parts.ts";
 
 const BATCHES_IN_MEMORY = 8;

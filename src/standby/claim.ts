@@ -2,14 +2,14 @@
 import { Condition } from "../backup/agent/condition.ts";
 import { defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
-import { isNamed } from "../calling/meaning.ts";
+import { isNamed } from "../client-core/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../calling/rpcs.ts";
-import { CALL_MS, LONG_CALL_MS, type Link } from "./calling/link.ts";
+import { rpc } from "../client-core/rpcs.ts";
+import { CALL_MS, LONG_CALL_MS, type Link } from "./rpc/link.ts";
 import type { FollowParts } from "./parts.ts";
 import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase, type PhaseNotes } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";

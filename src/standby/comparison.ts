@@ -1,8 +1,8 @@
 /** Compares the keys of both sides, with their values, revisions, versions and leases. HashKV would depend on their compactions. */
 import type { Revision } from "../engine/kv/key-version.ts";
-import { RPCS } from "../calling/rpcs.ts";
-import { ALL_KEYS, type Callee } from "./calling/calls.ts";
-import { costOf, isTooLarge, LONG_CALL_MS, type Link } from "./calling/link.ts";
+import { RPCS } from "../client-core/rpcs.ts";
+import { ALL_KEYS, type Callee } from "./rpc/calls.ts";
+import { costOf, isTooLarge, LONG_CALL_MS, type Link } from "./rpc/link.ts";
 
 const PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;

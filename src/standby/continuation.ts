@@ -1,14 +1,14 @@
 /** Finds out whether a new connection to the source continues the history of the standby (Y3). A restore of etcd can keep its cluster id. */
-import { isCompacted } from "../calling/meaning.ts";
+import { isCompacted } from "../client-core/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
-import { RPCS } from "../calling/rpcs.ts";
-import { latestRevision } from "./calling/calls.ts";
-import { changesAfter, Compacted } from "./calling/changes.ts";
+import { RPCS } from "../client-core/rpcs.ts";
+import { latestRevision } from "./rpc/calls.ts";
+import { changesAfter, Compacted } from "./rpc/changes.ts";
 import type { Claim } from "./claim.ts";
 import { Comparison } from "./comparison.ts";
-import type { Link } from "./calling/link.ts";
-import { hasSameLeader, positionOf } from "./calling/position.ts";
+import type { Link } from "./rpc/link.ts";
+import { hasSameLeader, positionOf } from "./rpc/position.ts";
 
 /** So many of the last revisions must have the same changes. */
 const OVERLAP = 64;

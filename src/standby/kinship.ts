@@ -4,11 +4,11 @@
  */
 import { crc32 } from "node:zlib";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
-import { RPCS } from "../calling/rpcs.ts";
-import { ALL_KEYS, countKeys } from "./calling/calls.ts";
+import { RPCS } from "../client-core/rpcs.ts";
+import { ALL_KEYS, countKeys } from "./rpc/calls.ts";
 import type { Claim } from "./claim.ts";
 import { lastChangedKeys } from "./continuation.ts";
-import { LONG_CALL_MS } from "./calling/link.ts";
+import { LONG_CALL_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 /** On each side of the standby's revision. */

@@ -1,10 +1,10 @@
 /** Copies leases. Events have only their ids, and a lease without keys has none. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
-import { rpc } from "../calling/rpcs.ts";
-import { latestRevision } from "./calling/calls.ts";
+import { rpc } from "../client-core/rpcs.ts";
+import { latestRevision } from "./rpc/calls.ts";
 import type { Claim } from "./claim.ts";
-import { LONG_CALL_MS, type Link } from "./calling/link.ts";
+import { LONG_CALL_MS, type Link } from "./rpc/link.ts";
 
 const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
 const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");

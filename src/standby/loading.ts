@@ -1,12 +1,12 @@
 /** Brings a standby up to date with a snapshot of its source, unless that could destroy the better copy. */
 import type { RaftKvError } from "../base/errors.ts";
-import { countKeys, latestRevision, refusal } from "./calling/calls.ts";
+import { countKeys, latestRevision, refusal } from "./rpc/calls.ts";
 import { Claim, type Connected } from "./claim.ts";
 import { kinshipOf } from "./kinship.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
 import { phaseOf } from "./phase.ts";
-import { hasSameLeader, positionOf } from "./calling/position.ts";
+import { hasSameLeader, positionOf } from "./rpc/position.ts";
 import type { Session } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";

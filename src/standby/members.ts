@@ -2,9 +2,9 @@
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
-import { RPCS } from "../calling/rpcs.ts";
-import { STATUS_CALL, versionOf } from "./calling/calls.ts";
-import { isPassing, Link, type Side } from "./calling/link.ts";
+import { RPCS } from "../client-core/rpcs.ts";
+import { STATUS_CALL, versionOf } from "./rpc/calls.ts";
+import { isPassing, Link, type Side } from "./rpc/link.ts";
 
 export const ANSWER_MS = 1000;
 

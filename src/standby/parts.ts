@@ -1,9 +1,9 @@
 import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { Clock } from "../engine/node/clock.ts";
+import type { Clock } from "../base/clock.ts";
 import type { PortState } from "../net/dialing/port-probe.ts";
-import type { Budget } from "./calling/budget.ts";
-import type { Side } from "./calling/link.ts";
+import type { Budget } from "./rpc/budget.ts";
+import type { Side } from "./rpc/link.ts";
 
 /** What following and taking over need of their process. The simulator has its own. */
 export interface FollowParts {

@@ -8,7 +8,7 @@
  *   sealed     it has all of the fenced source: its cluster id, revision, users and members are those in the notes
  *   open       it has taken over
  */
-import { phaseOf, type Phase } from "../client/health/standby-phase.ts";
+import { phaseOf, type Phase } from "../health/standby-phase.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
 export { phaseOf, type Phase };

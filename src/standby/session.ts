@@ -4,14 +4,14 @@ import { expectedError, nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
 import { Backlog } from "./backlog.ts";
-import { latestRevision } from "./calling/calls.ts";
-import { changesAfter, type Changes } from "./calling/changes.ts";
+import { latestRevision } from "./rpc/calls.ts";
+import { changesAfter, type Changes } from "./rpc/changes.ts";
 import type { Claim, Connected } from "./claim.ts";
 import { leasesOf } from "./leases.ts";
-import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./calling/link.ts";
+import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./rpc/link.ts";
 import type { FollowParts } from "./parts.ts";
-import { memberPositionOf, positionOf } from "./calling/position.ts";
-import { WatchGuard } from "./calling/watch-guard.ts";
+import { memberPositionOf, positionOf } from "./rpc/position.ts";
+import { WatchGuard } from "./rpc/watch-guard.ts";
 import {
   checksRights,
   copyUsers,

@@ -1,12 +1,12 @@
 /** Calls the standby. All its calls may be repeated, so they go to one member after the other. */
 import { RaftKvError } from "../base/errors.ts";
-import { isUnknownCall } from "../calling/meaning.ts";
-import { pause } from "../engine/node/clock.ts";
+import { isUnknownCall } from "../client-core/meaning.ts";
+import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../calling/rpcs.ts";
-import { refusal, STATUS_CALL } from "./calling/calls.ts";
-import { CALL_MS, isPassing, Link, LONG_CALL_MS } from "./calling/link.ts";
+import { rpc } from "../client-core/rpcs.ts";
+import { refusal, STATUS_CALL } from "./rpc/calls.ts";
+import { CALL_MS, isPassing, Link, LONG_CALL_MS } from "./rpc/link.ts";
 import type { FollowParts } from "./parts.ts";
 
 const READ = rpc("raft.Standby", "ReadStandby");

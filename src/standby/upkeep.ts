@@ -1,8 +1,8 @@
 /** What an agent does beside copying revisions. */
-import { isCompacted } from "../calling/meaning.ts";
+import { isCompacted } from "../client-core/meaning.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { Comparison } from "./comparison.ts";
-import { alarmsOf, fenceOf } from "./calling/fence.ts";
+import { alarmsOf, fenceOf } from "./rpc/fence.ts";
 import { correctLeases, forgetInTurn, sourceLeases, standbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";

@@ -2,14 +2,14 @@
  * Copies users and roles. They have no events, and etcd writes every question about them to its log. So their revision is read from its metrics,
  * and only a snapshot has the hashes of their passwords.
  */
-import { rpc } from "../calling/rpcs.ts";
-import { asksForLogin, latestRevision, USER_LIST, type Callee } from "./calling/calls.ts";
-import type { Link, Side } from "./calling/link.ts";
+import { rpc } from "../client-core/rpcs.ts";
+import { asksForLogin, latestRevision, USER_LIST, type Callee } from "./rpc/calls.ts";
+import type { Link, Side } from "./rpc/link.ts";
 import type { Connected, Looking } from "./claim.ts";
 import { hasOnlyMembersFrom } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
-import { alarmsOf } from "./calling/fence.ts";
+import { alarmsOf } from "./rpc/fence.ts";
 
 const AUTH_STATUS = rpc("etcdserverpb.Auth", "AuthStatus");
 /** Members of etcd 3.4 panic when they apply AuthStatus, and again at each restart. */

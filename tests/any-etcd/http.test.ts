@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../src/api/http/http-service.ts";
 import { probes, type HealthSource } from "../../src/api/http/probes.ts";
-import { serverProblems } from "../../src/client/problems.ts";
+import { serverProblems } from "../../src/health/problems.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "./etcd-api.ts";

@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import type { Clock } from "../../src/engine/node/clock.ts";
+import type { Clock } from "../../src/base/clock.ts";
 import { Passwords } from "../../src/auth/passwords.ts";
 import { longTest } from "../long-test.ts";
 

@@ -1,5 +1,5 @@
 /** A careless lock holder for sdk.ts: it ignores the lock's signal, and writes until its guard is refused. It ends with its stdin. */
-import { hasCode } from "../../src/calling/errors.ts";
+import { hasCode } from "../../src/client-core/errors.ts";
 import { connect } from "../../src/sdk/index.ts";
 
 void Bun.stdin.text().then(() => process.exit(0));

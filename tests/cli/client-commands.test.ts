@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import type { ClusterStatus } from "../../src/net/wire/wire.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { members, vitals } from "../client/health/fake-members.ts";
+import { members, vitals } from "../health/fake-members.ts";
 import { longTest } from "../long-test.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort, type ReceivedPut } from "./fake-frontend.ts";

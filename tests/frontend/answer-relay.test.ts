@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { repeatedAt } from "../../src/api/etcd/kv/repeated-read.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
@@ -14,7 +14,7 @@ import { frameMessage, PREFIX_BYTES, prefixOf } from "../../src/net/grpc/message
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { streaming } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
-import { OK_REPLY } from "../../src/client/frontend-reply.ts";
+import { OK_REPLY } from "../../src/leader-proxy/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
 import { ANSWER_LOST, etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { freePorts } from "../harness/free-ports.ts";

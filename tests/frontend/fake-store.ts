@@ -1,4 +1,4 @@
-import { newCluster, type Cluster } from "../../src/client/cluster.ts";
+import { newCluster, type Cluster } from "../../src/leader-proxy/cluster.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
 import { RpcServer } from "../../src/api/rpc-server.ts";
 import type {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
-import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { frontEndService, noServerManager } from "../../src/api/native/frontend-service.ts";
-import { Membership } from "../../src/client/membership.ts";
+import { Membership } from "../../src/leader-proxy/membership.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
 import { anonymousCall } from "../api/call-context.ts";
 import { FakeCluster } from "./fake-store.ts";

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import type { Cluster } from "../../src/client/cluster.ts";
+import type { Cluster } from "../../src/leader-proxy/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
-import { CurrentCluster } from "../../src/client/current-cluster.ts";
-import type { FrontendReply } from "../../src/client/frontend-reply.ts";
-import { Membership } from "../../src/client/membership.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
+import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
+import { Membership } from "../../src/leader-proxy/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
 import { longTest } from "../long-test.ts";

@@ -1,7 +1,7 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { budgetMs } from "../../src/base/deadline.ts";
-import type { Cluster } from "../../src/client/cluster.ts";
-import { CurrentCluster } from "../../src/client/current-cluster.ts";
+import type { Cluster } from "../../src/leader-proxy/cluster.ts";
+import { CurrentCluster } from "../../src/leader-proxy/current-cluster.ts";
 import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
-import type { FrontendReply } from "../../src/client/frontend-reply.ts";
+import type { FrontendReply } from "../../src/leader-proxy/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";

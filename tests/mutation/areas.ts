@@ -49,7 +49,7 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/calling/{call,connection,endpoint,failure,login,meaning,replacement,silence,write-ids}.ts",
+      "src/client-core/{call,connection,endpoint,failure,login,meaning,replacement,silence,write-ids}.ts",
       "src/sdk/{client,holdings,lease,locks,registration,turns}.ts",
       "src/engine/kv/retries/*.ts",
     ],

@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { CLIENT_CALL } from "../../src/net/wire/client-call.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { WriteIds } from "../../src/calling/write-ids.ts";
+import { WriteIds } from "../../src/client-core/write-ids.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";

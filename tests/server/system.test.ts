@@ -1,6 +1,6 @@
 import { expect, test, spyOn } from "bun:test";
 import { gauge, processMetrics } from "../../src/base/observability/metrics.ts";
-import { pause } from "../../src/engine/node/clock.ts";
+import { pause } from "../../src/base/clock.ts";
 import { systemClock, OS_SYSTEM } from "../../src/server/system.ts";
 
 test("a timer with a delay of more than 25 days does not fire at once", async () => {

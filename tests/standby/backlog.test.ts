@@ -3,7 +3,7 @@ import type { ScratchFile } from "../../src/backup/archive/scratch-file.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { createScratch } from "../../src/sim/backup/sim-archive.ts";
 import { Backlog } from "../../src/standby/backlog.ts";
-import type { Changes } from "../../src/standby/calling/changes.ts";
+import type { Changes } from "../../src/standby/rpc/changes.ts";
 
 /** Two fit into a step. */
 function revisions(count: number): Changes[] {

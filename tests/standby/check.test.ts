@@ -1,6 +1,6 @@
 /** What `raftkv check` gets from the members of a standby, in virtual time. */
 import { expect } from "bun:test";
-import { compareAt } from "../../src/client/health/member-calls.ts";
+import { compareAt } from "../../src/health/member-calls.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import { following } from "./simulated-pair.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { pause } from "../../src/engine/node/clock.ts";
+import { pause } from "../../src/base/clock.ts";
 import { Claim } from "../../src/standby/claim.ts";
 import { after, ask } from "./histories.ts";
 

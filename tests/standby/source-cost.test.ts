@@ -13,7 +13,7 @@ import {
   request,
   type EtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Budget } from "../../src/standby/calling/budget.ts";
+import { Budget } from "../../src/standby/rpc/budget.ts";
 import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";

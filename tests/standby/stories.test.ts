@@ -5,7 +5,7 @@ import { grant, nested, request } from "../../src/sim/world/clients/etcd-message
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
-import { fenceOf, setFence } from "../../src/standby/calling/fence.ts";
+import { fenceOf, setFence } from "../../src/standby/rpc/fence.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import {

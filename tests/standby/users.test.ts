@@ -1,8 +1,8 @@
 /** What the users of a standby can read after their rights have changed at the source (Y7), in virtual time. */
 import { expect, spyOn } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { RPCS } from "../../src/calling/rpcs.ts";
-import { clusterProblems } from "../../src/client/problems.ts";
+import { RPCS } from "../../src/client-core/rpcs.ts";
+import { clusterProblems } from "../../src/health/problems.ts";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { RPC } from "../../src/net/methods.ts";
@@ -11,7 +11,7 @@ import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
 import { request, type EtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Link } from "../../src/standby/calling/link.ts";
+import { Link } from "../../src/standby/rpc/link.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../src/standby/takeover/exits.ts";
 import { afterLongTests, beforeLongTests } from "../long-hooks.ts";

@@ -7,7 +7,7 @@ import type { SeriesPoint } from "../../src/net/wire/wire.ts";
 import { periodOf, queryOf } from "../../src/web/dashboard/charts/period.ts";
 import { CHARTS, stepsOf } from "../../src/web/dashboard/charts/series.ts";
 import { stoppedAt } from "../../src/web/dashboard/events/journal.ts";
-import { memberName } from "../../src/client/health/naming.ts";
+import { memberName } from "../../src/health/naming.ts";
 
 const IDLE: SeriesPoint = {
   timeMs: 0,

@@ -1,7 +1,7 @@
 /** Passes calls of the service Backup on to members, which check the rights of the original caller. */
 import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { CurrentCluster } from "../../client/current-cluster.ts";
+import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { passOn } from "../pass-on.ts";

@@ -2,7 +2,7 @@
 import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { counter, invalid } from "../../base/received.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import type {

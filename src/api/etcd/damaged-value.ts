@@ -1,6 +1,6 @@
 /** How calls wait for a damaged value, and how they end without it (G6). */
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 

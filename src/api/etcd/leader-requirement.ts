@@ -1,6 +1,6 @@
 /** Clients can ask with the metadata "hasleader: true" not to be served by a server that knows no leader. */
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 
 export interface LeaderContext {

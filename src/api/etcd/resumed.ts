@@ -1,6 +1,6 @@
 /** Holds back calls that a server answers from its own state, while that may be older than one it has served (P12). */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 

@@ -8,7 +8,7 @@ import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";

@@ -1,6 +1,6 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
-import { turnsClientsAway, type Problem, type ProblemKind } from "../../client/problems.ts";
+import { turnsClientsAway, type Problem, type ProblemKind } from "../../health/problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
 export interface HealthSource {

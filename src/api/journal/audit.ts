@@ -1,5 +1,5 @@
 /** Records the authors of membership changes, transfers, downloads and failed logins. The Raft log does not have them. */
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { Journal } from "./journal.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import type { ByteString } from "../../base/byte-string.ts";

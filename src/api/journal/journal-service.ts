@@ -1,6 +1,6 @@
 /** The service Journal of raft.proto, and the events of a cluster's status. */
 import { traitsOf } from "../../base/observability/event-kinds.ts";
-import type { CurrentCluster } from "../../client/current-cluster.ts";
+import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";
 import type { Identity } from "../../engine/storage/identity.ts";

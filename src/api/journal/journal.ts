@@ -3,7 +3,7 @@
  * survives a full or lost disk. Nothing decides by the journal, and nothing waits for it.
  */
 import type { EventKind } from "../../base/observability/event-kinds.ts";
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { BLANK_EVENT, EventList, MAX_LIST_BYTES, decodeEvents, encodeEvent } from "./event-list.ts";
 import { RecordFile, type Records } from "./record-file.ts";

@@ -3,7 +3,7 @@
  * waits for this file, and no fault of it is fatal. Records are appended, and the file is rewritten from memory when it is full.
  */
 import { describeError, expectedError } from "../../base/errors.ts";
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import { replaceFile, temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";

@@ -11,7 +11,7 @@ import {
   type Measure,
   type Rate,
 } from "../../engine/kv/limits.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 
 /** Each message about a quota or a rate is logged at most once in this time. */
 const LOG_INTERVAL_MS = 10_000;

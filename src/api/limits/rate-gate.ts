@@ -3,9 +3,9 @@
  * turn and no room for being served (net/grpc/README.md).
  */
 import type { Rights } from "../../auth/rights.ts";
-import { failedReply } from "../../client/frontend-reply.ts";
+import { failedReply } from "../../leader-proxy/frontend-reply.ts";
 import type { Rate } from "../../engine/kv/limits.ts";
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";

@@ -6,7 +6,7 @@
  * however much it takes, and later calls wait until the debt is paid.
  */
 import type { Limit, Rate } from "../../engine/kv/limits.ts";
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 
 /** An unused allowance grows for so long. */
 const BURST_MS = 200;

@@ -1,5 +1,5 @@
 /** The way of one call through the queues of its rates, one after the other. */
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
 

@@ -1,5 +1,5 @@
 /** Counts what the clients of this member have caused, in one set of tables for each of the last seconds. Nothing of it is replicated. */
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";

@@ -4,7 +4,7 @@ import type { Config } from "../../base/config/config.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { isDebugLogged, type Logger } from "../../base/observability/logger.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import { pathsWhere, RPC } from "../../net/methods.ts";
 import { SMALL_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";

@@ -1,6 +1,6 @@
 /** The service Load of raft.proto. A member or a frontend asks all members for their tables, in the caller's name, and adds them up. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { CurrentCluster } from "../../client/current-cluster.ts";
+import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberLoad, MemberSeries, SeriesReply, TopReply } from "../../net/wire/wire.ts";
 import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
@@ -11,7 +11,7 @@ import type { Identity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
 import { KEPT_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
-import { memberName } from "../../client/health/naming.ts";
+import { memberName } from "../../health/naming.ts";
 
 const DEFAULT_SECONDS = 5;
 const DEFAULT_ROWS = 20;

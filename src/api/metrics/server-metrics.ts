@@ -14,9 +14,9 @@ import { PeerMetrics } from "./peer-metrics.ts";
 import { WorkMetrics } from "./work-metrics.ts";
 import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
-import { archiveWarnings } from "../../client/health/archives.ts";
-import { lagMsOf, standbyProblems } from "../../client/health/standby.ts";
-import { phaseOf, PHASES } from "../../client/health/standby-phase.ts";
+import { archiveWarnings } from "../../health/archives.ts";
+import { lagMsOf, standbyProblems } from "../../health/standby.ts";
+import { phaseOf, PHASES } from "../../health/standby-phase.ts";
 import { standbyState } from "../native/standby-service.ts";
 import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 

@@ -3,7 +3,7 @@ import { basename } from "node:path";
 import type { Logger } from "../../base/observability/logger.ts";
 import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile } from "../../engine/storage/server-files.ts";
 

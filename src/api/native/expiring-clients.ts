@@ -1,5 +1,5 @@
 /** The call ExpiringClients. It is not a part of the status, because anybody may read that. */
-import type { CurrentCluster } from "../../client/current-cluster.ts";
+import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
 import { commonNameOf } from "../../net/grpc/tls/tls-admission.ts";

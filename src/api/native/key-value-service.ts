@@ -4,7 +4,7 @@ import type { Limits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import { MAX_BEHIND_MS } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -19,7 +19,7 @@ import type {
 } from "../../net/wire/wire.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
-import type { ServerHealth } from "../../client/problems.ts";
+import type { ServerHealth } from "../../health/problems.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { untilChanged } from "../etcd/damaged-value.ts";

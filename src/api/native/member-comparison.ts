@@ -3,14 +3,9 @@
  * rights, and returns only verdicts. A frontend may have no rights, and asks a member.
  */
 import { nullIfExpected } from "../../base/errors.ts";
-import type { CurrentCluster } from "../../client/current-cluster.ts";
-import {
-  canCompare,
-  compareAt,
-  COMPARISON_MS,
-  type ComparedMember,
-} from "../../client/health/member-calls.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import { canCompare, compareAt, COMPARISON_MS, type ComparedMember } from "../../health/member-calls.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Comparison } from "../../net/wire/wire.ts";

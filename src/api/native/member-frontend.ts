@@ -4,8 +4,8 @@
  */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
-import { CurrentCluster } from "../../client/current-cluster.ts";
-import { Membership } from "../../client/membership.ts";
+import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
+import { Membership } from "../../leader-proxy/membership.ts";
 import { tellMembers, relayedBackup } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type OwnLoad } from "../load/load-service.ts";
@@ -13,7 +13,7 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import { frontEndService, noServerManager } from "./frontend-service.ts";
 import { serverStatus, type ServiceContext } from "./key-value-service.ts";
 import { memberKeys } from "./member-keys.ts";
-import { withNames } from "../../client/member-names.ts";
+import { withNames } from "../../health/member-names.ts";
 import { comparisonHandler } from "./member-comparison.ts";
 import { journalService } from "../journal/journal-service.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";

@@ -3,7 +3,7 @@ import { parseRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
 import { reading } from "../../auth/rights.ts";
-import { failedReply, OK_REPLY, type FrontendReply } from "../../client/frontend-reply.ts";
+import { failedReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type ServiceContext } from "./key-value-service.ts";

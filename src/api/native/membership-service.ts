@@ -11,7 +11,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_EXPECTED, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
 import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   MAX_MEMBERS,
@@ -25,7 +25,7 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
 import type { Probe } from "../../net/probe.ts";
 import { commitChange } from "../configuration-change.ts";
-import type { Addresses } from "../../client/addresses.ts";
+import type { Addresses } from "../../net/member-addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";

@@ -1,8 +1,13 @@
 /** Put and PutMany of raft.proto. They take the path of etcd's writes. Failures are in the replies, never a gRPC status. */
 import { budgetFromNow } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../../client/frontend-reply.ts";
-import { unservedReply } from "../../client/leader-call.ts";
+import {
+  failedReply,
+  OK_REPLY,
+  refusedReply,
+  type FrontendReply,
+} from "../../leader-proxy/frontend-reply.ts";
+import { unservedReply } from "../../leader-proxy/leader-call.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
 /** Clients read a snapshot in chunks, without long pauses. */

@@ -4,7 +4,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
-import type { Addresses } from "../../client/addresses.ts";
+import type { Addresses } from "../../net/member-addresses.ts";
 import { callOnce } from "../../net/probe.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 

@@ -21,7 +21,7 @@ import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { admit, type AdmissionContext } from "./admission.ts";
 import { sendClaim } from "./peer-check.ts";
-import type { Addresses } from "../../client/addresses.ts";
+import type { Addresses } from "../../net/member-addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Identity } from "../../engine/storage/identity.ts";

@@ -1,6 +1,6 @@
 /** Samples the counters that a member has anyway, so that the dashboard and `raftkv top --at` can show the past. */
 import type { Histogram } from "../../base/observability/metrics.ts";
-import type { Timer } from "../../engine/node/clock.ts";
+import type { Timer } from "../../base/clock.ts";
 import type { SeriesPoint } from "../../net/wire/wire.ts";
 import type { Accounting } from "../load/accounting.ts";
 import { LoadTables } from "../load/load-tables.ts";

@@ -1,4 +1,4 @@
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { ProofParts } from "./prover.ts";
 import type { Sources } from "./sources.ts";
 import type { TidyParts } from "./tidying.ts";

@@ -1,7 +1,7 @@
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 
 const REPEAT_MS = 60_000;
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };

@@ -2,9 +2,9 @@
 import { askAll } from "../../base/ask-all.ts";
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
-import { callDirectly, DirectTransport } from "../../calling/direct.ts";
-import { type Account, type Authenticate, Login } from "../../calling/login.ts";
-import { isUnknownCall } from "../../calling/meaning.ts";
+import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
+import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
+import { isUnknownCall } from "../../client-core/meaning.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
@@ -13,7 +13,7 @@ import type { CallOptions } from "../../net/grpc/client/client-call.ts";
 import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpc } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
-import { RPCS } from "../../calling/rpcs.ts";
+import { RPCS } from "../../client-core/rpcs.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A read on a connection that a firewall has forgotten would otherwise hold up the archive until its timeout. */

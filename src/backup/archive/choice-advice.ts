@@ -1,5 +1,5 @@
 /** Says which history to choose where a restore of the latest state needs --from-cluster (K7). */
-import { quotedCommand } from "../../client/health/command-text.ts";
+import { quotedCommand } from "../../health/command-text.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { candidatesOf } from "./choice.ts";
 import { historyFolder } from "./layout.ts";

@@ -1,8 +1,8 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { meaningIn, isUnknownCall, isCompacted } from "../../calling/meaning.ts";
-import type { EtcdClient, EtcdKeyValue } from "../../client/etcd-client.ts";
-import type { HistoryCalls } from "../../client/history.ts";
+import { meaningIn, isUnknownCall, isCompacted } from "../../client-core/meaning.ts";
+import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
+import type { HistoryCalls } from "../../cli-client/history.ts";
 import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";

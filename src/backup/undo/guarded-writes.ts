@@ -1,5 +1,5 @@
 /** The calls with which an undo reads and changes the present keys. All reject with RaftKvError. */
-import type { EtcdClient } from "../../client/etcd-client.ts";
+import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-history-source.ts";

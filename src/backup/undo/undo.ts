@@ -8,8 +8,8 @@
  * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { isNamed } from "../../calling/meaning.ts";
-import type { EtcdClient } from "../../client/etcd-client.ts";
+import { isNamed } from "../../client-core/meaning.ts";
+import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import type { BatchFile } from "../batch-file.ts";

@@ -1,9 +1,9 @@
 /** Commands that call a frontend or a member. All of them have the same options for the connection, and for who makes the calls. */
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
-import { type Account, Login, type Authenticate } from "../../calling/login.ts";
-import { EtcdClient } from "../../client/etcd-client.ts";
-import { FrontendClient } from "../../client/frontend-client.ts";
+import { type Account, Login, type Authenticate } from "../../client-core/login.ts";
+import { EtcdClient } from "../../cli-client/etcd-client.ts";
+import { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";

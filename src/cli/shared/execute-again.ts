@@ -1,5 +1,5 @@
 import type { RuntimeSettings } from "../../base/config/runtime-settings.ts";
-import { selfCommand } from "../../base/self-command.ts";
+import { selfCommand } from "../../base/process/self-command.ts";
 
 /** Starts this program again, unless its environment has all of `settings`. */
 export function ensureRuntimeSettings(settings: RuntimeSettings): void {

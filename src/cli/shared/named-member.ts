@@ -3,7 +3,7 @@ import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
-import type { FrontendClient } from "../../client/frontend-client.ts";
+import type { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { printable } from "../../base/observability/printable.ts";
 
 /** A server id, a name, or the hexadecimal id of etcd's API. */

@@ -7,7 +7,7 @@
  */
 import { writeSync } from "node:fs";
 import { createLogger } from "../../base/observability/logger.ts";
-import { selfCommand } from "../../base/self-command.ts";
+import { selfCommand } from "../../base/process/self-command.ts";
 
 /** Has the descriptor of the connected socket after the exec; empty if the connection has failed. */
 const DESCRIPTOR = "RAFTKV_NOTIFY_FD";

@@ -4,7 +4,7 @@ import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
 import { loginPasswords } from "../../auth/secret-text.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { Account } from "../../calling/login.ts";
+import type { Account } from "../../client-core/login.ts";
 import { printableLines } from "../../base/observability/printable.ts";
 
 const CTRL_C = "\u0003";

@@ -2,7 +2,7 @@ import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
 import type { Lease } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
-import type { Clock, Timer } from "../node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import type { Node } from "../node/node.ts";
 import { SavedTtls } from "./saved-ttls.ts";
 import { LeaseTimes, type LeaseTime } from "./lease-times.ts";

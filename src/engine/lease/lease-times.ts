@@ -1,7 +1,7 @@
 import { HALVES, WHOLE } from "../../base/protobuf/message-cursor.ts";
 import type { Lease, SavedTtl, LeaseListener } from "../kv/leases.ts";
 import type { LeaseReader } from "../kv/store/store-reader.ts";
-import type { Clock } from "../node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import { Deadlines, type Deadline } from "./deadlines.ts";
 
 export interface LeaseTime extends Deadline {

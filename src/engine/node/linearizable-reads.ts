@@ -19,7 +19,7 @@ import type { ReadId, ReadOutcome } from "../raft/batch.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { Asker } from "../raft/reads.ts";
-import type { Clock } from "./clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { NodeMeter } from "./node-parts.ts";
 import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
 import { Pipeline } from "./pipeline.ts";

@@ -3,7 +3,7 @@ import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
 import type { Recovered, Storage } from "../storage/storage.ts";
-import type { Clock } from "./clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { Reserve } from "../storage/fs/reserve.ts";
 import type { DiskSpace } from "./upkeep/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";

@@ -1,7 +1,7 @@
 import type { MemberId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { TransferRefusal } from "../raft/transfer.ts";
-import type { Clock, Timer } from "./clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 
 /** The outcome of a leadership transfer (dissertation §3.10). */
 export type TransferOutcome =

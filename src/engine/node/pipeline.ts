@@ -13,7 +13,7 @@
  * for a link that has just shown that it is wide.
  */
 import { WIDE_FACTOR } from "../raft/options.ts";
-import type { Clock } from "./clock.ts";
+import type { Clock } from "../../base/clock.ts";
 
 /** A round trip of up to this length is quick. */
 const QUICK_MS = 5;

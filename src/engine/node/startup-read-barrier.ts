@@ -14,7 +14,7 @@ import type { RaftOptions } from "../raft/options.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
 import { ORIGIN } from "../raft/snapshot-position.ts";
 import type { Recovered } from "../storage/storage.ts";
-import type { Timer } from "./clock.ts";
+import type { Timer } from "../../base/clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 

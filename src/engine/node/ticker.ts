@@ -1,4 +1,4 @@
-import type { Clock, Timer } from "./clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 
 /** A timer that is this late means that the process did not run: stopped, swapped out or starved. */
 const STALL_MS = 50;

@@ -1,7 +1,7 @@
 import type { Revision } from "../kv/key-version.ts";
 import type { StateReader } from "../kv/state-reader.ts";
 import type { StoreReader } from "../kv/store/store-reader.ts";
-import type { Clock, Timer } from "../node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 
 const CHECK_MS = 60_000;
 

@@ -12,7 +12,7 @@ import type { Revision } from "../kv/key-version.ts";
 import type { StateReader } from "../kv/state-reader.ts";
 import { Pace, type Steps } from "../kv/steps.ts";
 import type { StoreReader } from "../kv/store/store-reader.ts";
-import type { Clock } from "../node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import { ChangeList } from "./change-list.ts";
 import { ClientPin } from "./client-pin.ts";
 import { RangeIndex } from "./range-index.ts";

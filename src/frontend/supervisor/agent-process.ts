@@ -3,7 +3,7 @@ import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { CertificateFiles } from "../../base/config/tls.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import type { Cluster } from "../../client/cluster.ts";
+import type { Cluster } from "../../leader-proxy/cluster.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
 /** Longer than an agent tries to archive the last writes. */

@@ -9,8 +9,8 @@
  * `raftkv --mode server --force-new-cluster`.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withAddresses } from "../../client/cluster.ts";
-import { Addresses } from "../../client/addresses.ts";
+import { withAddresses } from "../../leader-proxy/cluster.ts";
+import { Addresses } from "../../net/member-addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";

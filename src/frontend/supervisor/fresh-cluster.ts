@@ -10,9 +10,9 @@
  *   5. Write the record in state "started". On failure since step 3 there is no cluster.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
+import { withoutAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
 import { waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../client/server-clients.ts";
+import { ServerClients } from "../../leader-proxy/server-clients.ts";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../engine/kv/cluster-info.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";

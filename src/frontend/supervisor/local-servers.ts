@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
+import { withoutAddresses, type Cluster } from "../../leader-proxy/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../client/cluster.ts";
+import type { Cluster } from "../../leader-proxy/cluster.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { askSeeds, type Seed } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";

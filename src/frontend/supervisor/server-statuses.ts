@@ -1,10 +1,10 @@
 /** What the servers' answers to Status mean for StartRaft and ReplaceServer. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { Cluster } from "../../client/cluster.ts";
-import type { StatusAnswer } from "../../client/server-clients.ts";
+import type { Cluster } from "../../leader-proxy/cluster.ts";
+import type { StatusAnswer } from "../../leader-proxy/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import { MIN_VOTERS } from "../../client/health/advice.ts";
+import { MIN_VOTERS } from "../../health/advice.ts";
 
 /** Returns whether all servers answer and are in one term, and one of them leads. */
 export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {

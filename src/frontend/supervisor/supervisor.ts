@@ -6,9 +6,9 @@ import {
   NO_CLUSTER_MESSAGE,
   withAddresses,
   type Cluster,
-} from "../../client/cluster.ts";
+} from "../../leader-proxy/cluster.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
-import { ServerClients } from "../../client/server-clients.ts";
+import { ServerClients } from "../../leader-proxy/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";

@@ -2,7 +2,7 @@
  * One attempt to connect to "host:port". The addresses of the host are tried in turn, each without waiting long for those before it,
  * and the first that leads to the right process wins. Addresses that a lookup finds meanwhile take part.
  */
-import type { Timer } from "../../engine/node/clock.ts";
+import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import type { ConnectionSettings } from "../grpc/client/socket-connection.ts";

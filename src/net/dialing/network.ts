@@ -1,5 +1,5 @@
 /** What a process needs to call other processes. os-network.ts has the real network, and the simulator has its own. */
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";

@@ -3,7 +3,7 @@ import { networkInterfaces } from "node:os";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { Network } from "./network.ts";
 
 /** DNS may need this long for the address of a machine that has just started. */

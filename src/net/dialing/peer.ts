@@ -9,7 +9,7 @@
  *
  * A member that is slow or paused answers no new connection either, and keeps its old ones.
  */
-import { untilPollMs, type Clock } from "../../engine/node/clock.ts";
+import { untilPollMs, type Clock } from "../../base/clock.ts";
 import type { Dialed, DialFailure, MemberIdentity } from "./outcome.ts";
 
 const CHECK_MS = 250;

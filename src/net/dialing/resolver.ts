@@ -2,7 +2,7 @@
  * Knows the addresses of host names for a whole process (N1). Each name has at most one lookup in flight. Its last answer stays while
  * lookups fail, also if they say that the name does not exist: name servers do that while they start, and while a pod is not ready.
  */
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 
 /** At least one IP address, or why there is none. */
 export type LookupResult = readonly string[] | string;

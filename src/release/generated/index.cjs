@@ -76,7 +76,7 @@ __export(exports_index, {
 });
 module.exports = __toCommonJS(exports_index);
 
-// src/calling/errors.ts
+// src/client-core/errors.ts
 class KvError extends Error {
   name = "KvError";
   code;
@@ -157,7 +157,7 @@ function requireOptions(options, ...names) {
   requireOnly(options, ...names, "timeoutMs", "signal");
 }
 
-// src/calling/budget.ts
+// src/client-core/budget.ts
 var MAX_TIMER_MS = 2 ** 31 - 1;
 function budgetOf({ timeoutMs, signal }, defaultMs) {
   const ms = timeoutMs ?? defaultMs;
@@ -1365,7 +1365,7 @@ function fieldOf(field, options) {
 }
 var NONE2 = [];
 
-// src/calling/rpcs.ts
+// src/client-core/rpcs.ts
 var SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" };
 var ETCD_OPTIONS = {
   kinds: { ...SCALARS, int64: "bigint", uint64: "unsigned" },
@@ -1827,7 +1827,7 @@ var REFUSALS = {
   rootNeeded: "invalid auth management"
 };
 
-// src/calling/error-names.ts
+// src/client-core/error-names.ts
 var SHARED_TEXTS = {
   ...REFUSALS,
   noLeader: "no leader",
@@ -1875,7 +1875,7 @@ function reasonOf({ reason, message }) {
   return reason === "" ? reasonOfText(message) : reason;
 }
 
-// src/calling/meaning.ts
+// src/client-core/meaning.ts
 var BY_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
@@ -1949,7 +1949,7 @@ function isDenial(error) {
   return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
 }
 
-// src/calling/failure.ts
+// src/client-core/failure.ts
 function failureOf(cause, { address, isRaftKv }) {
   const ending = endingOf(cause);
   const { code, effect, remedy } = classify(ending, isRaftKv);
@@ -3442,7 +3442,7 @@ function newClient(connection) {
   };
 }
 
-// src/calling/call.ts
+// src/client-core/call.ts
 var MAX_LOGINS = 3;
 async function makeCall(route) {
   const { login } = route;
@@ -3469,7 +3469,7 @@ async function makeCall(route) {
   }
 }
 
-// src/calling/login.ts
+// src/client-core/login.ts
 var PAUSE_MS = 1000;
 
 class Login {
@@ -3557,7 +3557,7 @@ function formatClientCall({ secret, user, call, pending, sinceRevision }) {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
-// src/calling/unary.ts
+// src/client-core/unary.ts
 function callUnary(channel, { path, responseDeserialize }, {
   message,
   metadata,
@@ -3597,7 +3597,7 @@ function failed(status) {
   return { error: Object.assign(new Error(status.details), status) };
 }
 
-// src/calling/silence.ts
+// src/client-core/silence.ts
 var CHECK_MS2 = 500;
 var SMALL_BYTES = 16 * 1024;
 var CONTROL_BYTES = 256;
@@ -3654,7 +3654,7 @@ class Silence {
   }
 }
 
-// src/calling/tls-problem.ts
+// src/client-core/tls-problem.ts
 var PROBLEMS = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
@@ -3685,7 +3685,7 @@ function tlsProblemOf(error) {
   return problem === undefined ? null : `${problem} (${code})`;
 }
 
-// src/calling/endpoint.ts
+// src/client-core/endpoint.ts
 var IDLE_MS = 2000;
 
 class Endpoint {
@@ -3865,7 +3865,7 @@ class Endpoint {
   }
 }
 
-// src/calling/replacement.ts
+// src/client-core/replacement.ts
 var PATIENCE_MS = 5000;
 
 class Replacement {
@@ -3893,7 +3893,7 @@ class Replacement {
   }
 }
 
-// src/calling/write-ids.ts
+// src/client-core/write-ids.ts
 var import_node_crypto = require("node:crypto");
 class WriteIds {
   #secret = import_node_crypto.randomBytes(16).toString("hex");
@@ -3920,7 +3920,7 @@ class WriteIds {
   }
 }
 
-// src/calling/connection.ts
+// src/client-core/connection.ts
 var RETRY4 = { firstMs: 10, maxMs: 250 };
 var PROBE = { firstMs: 1000, maxMs: 16000 };
 var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
@@ -4277,7 +4277,7 @@ var import_node_net = require("node:net");
 var import_node_tls = require("node:tls");
 var grpc = __toESM(require("@grpc/grpc-js"), 1);
 
-// src/calling/channel.ts
+// src/client-core/channel.ts
 var import_node_stream = require("node:stream");
 var SCHEME = "raftkv";
 var RESOLVE = "raftkv.resolve";

@@ -1,10 +1,10 @@
 /** Changes with decoded values: those of a watch, and those of the past. */
 import { defined } from "../../base/assert.ts";
 import { integerOf, rangeOf, requireOptions, requireType } from "../arguments.ts";
-import type { Connection } from "../../calling/connection.ts";
+import type { Connection } from "../../client-core/connection.ts";
 import { endable } from "../endable.ts";
-import { KvError } from "../../calling/errors.ts";
-import { RPCS } from "../../calling/rpcs.ts";
+import { KvError } from "../../client-core/errors.ts";
+import { RPCS } from "../../client-core/rpcs.ts";
 import type {
   Change,
   ChangesOptions,

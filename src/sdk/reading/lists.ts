@@ -9,11 +9,11 @@ import {
   requireType,
   type Range,
 } from "../arguments.ts";
-import { abortError, within } from "../../calling/budget.ts";
-import type { Connection } from "../../calling/connection.ts";
+import { abortError, within } from "../../client-core/budget.ts";
+import type { Connection } from "../../client-core/connection.ts";
 import { endable } from "../endable.ts";
-import { hasCode } from "../../calling/errors.ts";
-import { RPCS } from "../../calling/rpcs.ts";
+import { hasCode } from "../../client-core/errors.ts";
+import { RPCS } from "../../client-core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
 import { entryOf, nameOf, unlessInvalid, type Codec } from "../values.ts";
 import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";

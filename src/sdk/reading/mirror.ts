@@ -6,10 +6,18 @@
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
 import { integerOf, rangeOf, requireOptions, requireType, type Range } from "../arguments.ts";
-import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../../calling/budget.ts";
-import type { Connection } from "../../calling/connection.ts";
-import { KvError, hasCode, invalidArgument } from "../../calling/errors.ts";
-import { RPCS, revisionOf } from "../../calling/rpcs.ts";
+import {
+  abortError,
+  following,
+  leftMs,
+  onAbort,
+  sleep,
+  within,
+  type Budget,
+} from "../../client-core/budget.ts";
+import type { Connection } from "../../client-core/connection.ts";
+import { KvError, hasCode, invalidArgument } from "../../client-core/errors.ts";
+import { RPCS, revisionOf } from "../../client-core/rpcs.ts";
 import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";

@@ -2,10 +2,10 @@
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { defined } from "../../base/assert.ts";
 import { keyAfter, type Range } from "../arguments.ts";
-import { leftMs } from "../../calling/budget.ts";
-import type { Connection } from "../../calling/connection.ts";
-import { hasCode } from "../../calling/errors.ts";
-import { RPCS, revisionOf } from "../../calling/rpcs.ts";
+import { leftMs } from "../../client-core/budget.ts";
+import type { Connection } from "../../client-core/connection.ts";
+import { hasCode } from "../../client-core/errors.ts";
+import { RPCS, revisionOf } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
 /** etcd limits a page only by its keys. So pages begin small, and grow while they stay within the limits of bytes and time. */

@@ -1,8 +1,8 @@
 /** Which servers can be asked for the progress of a watch. */
-import type { Connection } from "../../calling/connection.ts";
-import type { Endpoint } from "../../calling/endpoint.ts";
-import { hasCode } from "../../calling/errors.ts";
-import { RPCS } from "../../calling/rpcs.ts";
+import type { Connection } from "../../client-core/connection.ts";
+import type { Endpoint } from "../../client-core/endpoint.ts";
+import { hasCode } from "../../client-core/errors.ts";
+import { RPCS } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
 const known = new WeakMap<Endpoint, boolean>();

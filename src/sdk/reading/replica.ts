@@ -1,6 +1,6 @@
 /** The entries of a mirror. Changes are decoded aside, which may take turns of the event loop, and published in one synchronous step. */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
-import type { KvError } from "../../calling/errors.ts";
+import type { KvError } from "../../client-core/errors.ts";
 import { invalidValue, nameOf, type Codec } from "../values.ts";
 
 /** A schema can turn a value into undefined. */

@@ -2,7 +2,7 @@
 import type { Handlers } from "../../api/rpc-server.ts";
 import { defined, unreachable } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { ADVISED_BUMP } from "../../client/health/advice.ts";
+import { ADVISED_BUMP } from "../../health/advice.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServers } from "../../engine/storage/server-files.ts";

@@ -1,8 +1,8 @@
 /** Puts the results of `decide` into words: why a member waits, the one command that ends that, and what the command loses. */
 import { defined, unreachable } from "../../base/assert.ts";
-import { manualArchiveSteps } from "../../client/health/advice.ts";
-import { type ArchiveSteps, type SurvivingLog, choiceText } from "../../client/health/archive-choice.ts";
-import { quotedCommand, saveCommand } from "../../client/health/command-text.ts";
+import { manualArchiveSteps } from "../../health/advice.ts";
+import { type ArchiveSteps, type SurvivingLog, choiceText } from "../../health/archive-choice.ts";
+import { quotedCommand, saveCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { clustersAmong } from "./model/clusters.ts";
 import { type Facts, type Holder, NOBODY_ASKED, holdersAmong, ownLog } from "./model/facts.ts";

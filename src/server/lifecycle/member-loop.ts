@@ -4,8 +4,8 @@
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { MIN_VOTERS } from "../../client/health/advice.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { MIN_VOTERS } from "../../health/advice.ts";
+import { pause } from "../../base/clock.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { type MemberFiles, openFiles } from "../files.ts";

@@ -7,10 +7,10 @@ import {
   replacementAdvice,
   salvageAdvice,
   type Situation,
-} from "../../client/health/advice.ts";
-import { quotedCommand, saveCommand, type CallFlags } from "../../client/health/command-text.ts";
+} from "../../health/advice.ts";
+import { quotedCommand, saveCommand, type CallFlags } from "../../health/command-text.ts";
 import { ofMeantCluster } from "../../net/meant-cluster.ts";
-import { withNames } from "../../client/member-names.ts";
+import { withNames } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { CorruptStateError, OtherHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";

@@ -1,5 +1,5 @@
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 
 const REPEAT_MS = 30_000;
 

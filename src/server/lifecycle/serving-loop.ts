@@ -5,7 +5,7 @@
 import { sendClaim } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
-import { nextPoll, pause } from "../../engine/node/clock.ts";
+import { nextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { Resizer } from "../membership/resizer.ts";

@@ -2,7 +2,7 @@
 import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { STARTING_REASON } from "../../client/server-clients.ts";
+import { STARTING_REASON } from "../../leader-proxy/server-clients.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { Reserve } from "../../engine/storage/fs/reserve.ts";

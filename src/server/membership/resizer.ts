@@ -2,7 +2,7 @@
 import { reserveId } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";

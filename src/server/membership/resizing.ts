@@ -1,5 +1,5 @@
 /** Decides how a cluster with --auto-join gets its wanted size, one change at a time (M9). Pure. */
-import { MIN_VOTERS } from "../../client/health/advice.ts";
+import { MIN_VOTERS } from "../../health/advice.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 export interface SizedMember {

@@ -9,7 +9,7 @@ import { describeError } from "../../base/errors.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import { ROOT } from "../../engine/kv/log-rules.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { Engine } from "../engine.ts";
 import type { ServerProcess } from "../options.ts";
 

@@ -6,7 +6,7 @@
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
-import { nextPoll, pause } from "../../engine/node/clock.ts";
+import { nextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";

@@ -1,6 +1,6 @@
 /** Records the changes of a member's disk and clock, and of the continuous backups. */
 import { spanText } from "../../api/journal/event-texts.ts";
-import { archiveWarnings, gapNote } from "../../client/health/archives.ts";
+import { archiveWarnings, gapNote } from "../../health/archives.ts";
 import type { RecordingParts } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";

@@ -1,4 +1,4 @@
-/** What `raftkv check` must know of a member's recent past, although the member works now (client/health/incidents.ts). */
+/** What `raftkv check` must know of a member's recent past, although the member works now (health/incidents.ts). */
 import { gauge, type Metric } from "../../base/observability/metrics.ts";
 import { resolve } from "node:path";
 import type { Journal } from "../../api/journal/journal.ts";

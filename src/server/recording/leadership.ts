@@ -3,7 +3,7 @@ import type { Audit } from "../../api/journal/audit.ts";
 import { causeText, electionText, spanText, type ElectionCause } from "../../api/journal/event-texts.ts";
 import type { Journal } from "../../api/journal/journal.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";

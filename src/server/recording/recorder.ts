@@ -1,7 +1,7 @@
 /** Fills the journal of a running member: with its starts and ends, the changes in its log, and what the other recorders see. */
 import { authorFields } from "../../api/journal/audit.ts";
 import type { NewEvent } from "../../api/journal/journal.ts";
-import { type Timer, pause, untilPollMs } from "../../engine/node/clock.ts";
+import { type Timer, pause, untilPollMs } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";

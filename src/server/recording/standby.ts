@@ -1,7 +1,7 @@
 /** Describes what has happened to a standby between two looks. */
 import type { NewEvent } from "../../api/journal/journal.ts";
-import { phaseOf } from "../../client/health/standby-phase.ts";
-import { costText, holdReasonOf } from "../../client/health/standby.ts";
+import { phaseOf } from "../../health/standby-phase.ts";
+import { costText, holdReasonOf } from "../../health/standby.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 
 export function standbyEvents(before: StandbyState | null, after: StandbyState | null): readonly NewEvent[] {

@@ -1,7 +1,7 @@
 /** Runs `raftkv check`, and compares its verdict with the true past. */
-import { archivesOf } from "../../client/health/archives.ts";
-import { compareAt } from "../../client/health/member-calls.ts";
-import { clusterProblems } from "../../client/problems.ts";
+import { archivesOf } from "../../health/archives.ts";
+import { compareAt } from "../../health/member-calls.ts";
+import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";

@@ -1,8 +1,8 @@
 /** Compares what `raftkv check` says about gaps with the objects of an archive (K7). */
 import type { Gap } from "../../backup/archive/catalogue.ts";
 import { markText } from "../../backup/archive/coverage-text.ts";
-import { archivesOf, archiveText } from "../../client/health/archives.ts";
-import { clusterNotes } from "../../client/problems.ts";
+import { archivesOf, archiveText } from "../../health/archives.ts";
+import { clusterNotes } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";

@@ -10,7 +10,7 @@ import { EnvelopeStore } from "../../backup/objects/envelope.ts";
 import { ReplacedArchive, type ObjectStore } from "../../backup/objects/object-store.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";

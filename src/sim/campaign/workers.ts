@@ -8,7 +8,7 @@
  * A worker ends when its stdin is closed, and so also when the campaign is killed.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { selfCommand } from "../../base/self-command.ts";
+import { selfCommand } from "../../base/process/self-command.ts";
 import type { SeedReport } from "./tally.ts";
 
 /** The subcommand of a worker. `--help` does not list it. */

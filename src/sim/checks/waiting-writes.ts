@@ -4,7 +4,7 @@
  * An attempt is over when the link's timeout has passed. When a write that began after that is applied, the member has passed the entry of
  * that attempt, too, if there is one. So the write must go with the next that are sent.
  */
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { WriteRouting } from "../../routing/write-routing.ts";
 import { check } from "./violation.ts";

@@ -3,8 +3,8 @@ import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
-import { NO_FLAGS } from "../../client/health/command-text.ts";
-import { incidentWarnings } from "../../client/health/incidents.ts";
+import { NO_FLAGS } from "../../health/command-text.ts";
+import { incidentWarnings } from "../../health/incidents.ts";
 import type { Site } from "./site.ts";
 
 /** Far more than all other files of a simulated member. */

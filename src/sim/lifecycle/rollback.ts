@@ -1,5 +1,5 @@
 /** The operator puts older copies back at a majority, which then accepts writes. The other members return with the lost writes (D5). */
-import { compareAt } from "../../client/health/member-calls.ts";
+import { compareAt } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import type { Clients } from "./clients.ts";

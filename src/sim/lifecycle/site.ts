@@ -1,7 +1,7 @@
 /** The machines of one cluster, and what its operator does on purpose: create it, add members, and enable authentication. */
 import { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";

@@ -1,6 +1,6 @@
 /** The API server of a resizing run. It can be down, lose answers, and apply a swap after its caller has given up. */
 import { RaftKvError } from "../../base/errors.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../base/clock.ts";
 import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
 import type { Environment } from "../environment.ts";
 

@@ -2,9 +2,9 @@
 import { Authenticator } from "../../auth/identity.ts";
 import { expectedError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
-import { pause } from "../../engine/node/clock.ts";
-import { Budget } from "../../standby/calling/budget.ts";
-import type { Side } from "../../standby/calling/link.ts";
+import { pause } from "../../base/clock.ts";
+import { Budget } from "../../standby/rpc/budget.ts";
+import type { Side } from "../../standby/rpc/link.ts";
 import type { FollowParts } from "../../standby/parts.ts";
 import { createScratch } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";

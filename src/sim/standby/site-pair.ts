@@ -1,6 +1,6 @@
 /** A source, its standby, and the agents between them. */
 import { Agent } from "../../standby/agent.ts";
-import { Budget, type Allowance } from "../../standby/calling/budget.ts";
+import { Budget, type Allowance } from "../../standby/rpc/budget.ts";
 import { check } from "../checks/violation.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
 import { Site } from "../lifecycle/site.ts";

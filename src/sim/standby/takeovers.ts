@@ -5,7 +5,7 @@ import { reload } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
 import { abortTakeover, planWithLostSource } from "../../standby/takeover/exits.ts";
-import { fenceOf, setFence } from "../../standby/calling/fence.ts";
+import { fenceOf, setFence } from "../../standby/rpc/fence.ts";
 import { Takeover } from "../../standby/takeover/takeover.ts";
 import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";

@@ -1,4 +1,4 @@
-import type { Clock, Timer } from "../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../base/clock.ts";
 import type { Timeline } from "./timeline.ts";
 
 /** How long a turn of the event loop takes. */

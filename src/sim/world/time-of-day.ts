@@ -1,4 +1,4 @@
-import type { Clock } from "../../engine/node/clock.ts";
+import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { FIRST_TIME_MS, WRONG_TIMES_MS } from "../checks/stamps.ts";
 

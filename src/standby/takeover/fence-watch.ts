@@ -2,7 +2,7 @@
 import type { Condition } from "../../backup/agent/condition.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { alarmsOf } from "../calling/fence.ts";
+import { alarmsOf } from "../rpc/fence.ts";
 import type { FollowParts } from "../parts.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, sourceSideOf } from "../source.ts";

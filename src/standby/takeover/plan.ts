@@ -1,12 +1,12 @@
 /** What a takeover checks, and tells the operator, before it changes any data or raises a fence. */
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, refusal, STATUS_CALL } from "../calling/calls.ts";
+import { latestRevision, refusal, STATUS_CALL } from "../rpc/calls.ts";
 import { Claim, notesOf, type Looking } from "../claim.ts";
-import { alarmsOf, fenceOf, hasOnlyFence } from "../calling/fence.ts";
-import type { Link } from "../calling/link.ts";
+import { alarmsOf, fenceOf, hasOnlyFence } from "../rpc/fence.ts";
+import type { Link } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
 import type { FollowParts } from "../parts.ts";
 import { phaseOf } from "../phase.ts";

@@ -6,7 +6,7 @@ import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { PortState } from "../../net/dialing/port-probe.ts";
 import type { SourceMember } from "../../net/wire/wire.ts";
-import type { Link } from "../calling/link.ts";
+import type { Link } from "../rpc/link.ts";
 import { advertisedMembers, answererAt } from "../members.ts";
 import type { FollowParts } from "../parts.ts";
 

@@ -8,15 +8,15 @@
  */
 import { Condition } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { countKeys, latestRevision, refusal } from "../calling/calls.ts";
+import { countKeys, latestRevision, refusal } from "../rpc/calls.ts";
 import { Claim } from "../claim.ts";
 import { Comparison } from "../comparison.ts";
 import { continuationOf } from "../continuation.ts";
-import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "../calling/fence.ts";
+import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "../rpc/fence.ts";
 import { correctLeases, sourceLeases } from "../leases.ts";
-import { isPassing, type Link } from "../calling/link.ts";
+import { isPassing, type Link } from "../rpc/link.ts";
 import type { FollowParts } from "../parts.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { Session } from "../session.ts";

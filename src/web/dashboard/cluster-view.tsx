@@ -1,4 +1,4 @@
-import { clusterNotes, type Problem } from "../../client/problems.ts";
+import { clusterNotes, type Problem } from "../../health/problems.ts";
 import type { Rights } from "./api.ts";
 import { Charts } from "./charts/charts.tsx";
 import { queryOf, type Period } from "./charts/period.ts";
@@ -8,9 +8,9 @@ import { formatMinute, formatMoment } from "./format.ts";
 import { healthOf } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
-import { archivesOf, archiveText } from "../../client/health/archives.ts";
-import { memberName, byName } from "../../client/health/naming.ts";
-import { NO_FLAGS } from "../../client/health/command-text.ts";
+import { archivesOf, archiveText } from "../../health/archives.ts";
+import { memberName, byName } from "../../health/naming.ts";
+import { NO_FLAGS } from "../../health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** The last poll has failed. */

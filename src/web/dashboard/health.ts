@@ -1,8 +1,8 @@
-import { type Problem } from "../../client/problems.ts";
-import { spareVoters } from "../../client/health/advice.ts";
+import { type Problem } from "../../health/problems.ts";
+import { spareVoters } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
-import { memberName } from "../../client/health/naming.ts";
+import { memberName } from "../../health/naming.ts";
 
 /** A class of the stylesheet. */
 export type Tone = "good" | "warning" | "bad" | "accent" | "muted";

@@ -1,6 +1,6 @@
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { clusterProblems } from "../../client/problems.ts";
+import { clusterProblems } from "../../health/problems.ts";
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Header } from "../shared/header.tsx";
 import { Account } from "./account.tsx";
@@ -13,8 +13,8 @@ import { KeysView } from "./keys/keys-view.tsx";
 import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { ProblemList } from "./problem-list.tsx";
-import { byName } from "../../client/health/naming.ts";
-import { NO_FLAGS } from "../../client/health/command-text.ts";
+import { byName } from "../../health/naming.ts";
+import { NO_FLAGS } from "../../health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
 

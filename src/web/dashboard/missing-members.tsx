@@ -1,4 +1,4 @@
-import { memberName } from "../../client/health/naming.ts";
+import { memberName } from "../../health/naming.ts";
 
 interface Source {
   readonly id: number;

@@ -1,4 +1,4 @@
-import type { Problem } from "../../client/problems.ts";
+import type { Problem } from "../../health/problems.ts";
 import { toneOf } from "./health.ts";
 
 export function ProblemList({ problems }: { readonly problems: readonly Problem[] }) {

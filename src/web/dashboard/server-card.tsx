@@ -1,5 +1,5 @@
 import { formatSize } from "../../base/config/amounts.ts";
-import { canVote, spareVoters } from "../../client/health/advice.ts";
+import { canVote, spareVoters } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
@@ -7,7 +7,7 @@ import { manage } from "./api.ts";
 import { formatCount, formatDuration } from "./format.ts";
 import type { Tone } from "./health.ts";
 import { useAction } from "./hooks.ts";
-import { memberName } from "../../client/health/naming.ts";
+import { memberName } from "../../health/naming.ts";
 
 export interface ClusterProps {
   readonly status: ClusterStatus;

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { RenewalGathering } from "../../../src/api/etcd/lease/renewal-gathering.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 /**

@@ -13,7 +13,7 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import type { Clock } from "../../../src/engine/node/clock.ts";
+import type { Clock } from "../../../src/base/clock.ts";
 import { Node } from "../../../src/engine/node/node.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { Transport } from "../../../src/engine/node/transport.ts";

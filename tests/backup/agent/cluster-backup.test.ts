@@ -3,7 +3,7 @@ import { expect, spyOn, test } from "bun:test";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { atWaypoint, hashName, logName } from "../archive/sample-names.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember, writeAt } from "./scripted-member.ts";

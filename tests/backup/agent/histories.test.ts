@@ -8,7 +8,7 @@ import { openArchivedState } from "../../../src/backup/archive/archived-state.ts
 import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { archiveWarnings } from "../../../src/client/health/archives.ts";
+import { archiveWarnings } from "../../../src/health/archives.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { contents } from "../../engine/storage/sample-log.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";

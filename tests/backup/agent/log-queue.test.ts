@@ -5,7 +5,7 @@ import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
 import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
 import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { entryByteLength, type Entry } from "../../../src/engine/raft/entry.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { secondMs } from "../archive/sample-names.ts";

@@ -2,7 +2,7 @@ import { expect, mock, test } from "bun:test";
 import { Condition } from "../../../src/backup/agent/condition.ts";
 import { Prover } from "../../../src/backup/agent/prover.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 
 /** A proof is due every minute. The lists have seconds since the start. */

@@ -4,7 +4,7 @@ import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-t
 import { outdatedNotes } from "../../../src/backup/upkeep/expiry.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { longTest } from "../../long-test.ts";
 import { historiesOf, quietName, secondMs } from "../archive/sample-names.ts";
 import { ScriptedBackup } from "./scripted-backup.ts";

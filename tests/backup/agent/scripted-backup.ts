@@ -2,7 +2,7 @@ import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 import { Agent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
 import { ReplacedArchive } from "../../../src/backup/objects/object-store.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { FaultyStore, type Objects } from "../../../src/sim/backup/faulty-store.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { secondMs } from "../archive/sample-names.ts";

@@ -3,7 +3,7 @@ import type { Source } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import { LineageRecorder, type Lineage } from "../../../src/engine/kv/state/lineage.ts";
-import { pause, type Clock } from "../../../src/engine/node/clock.ts";
+import { pause, type Clock } from "../../../src/base/clock.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { checksumText } from "../../../src/engine/storage/text-record.ts";
 import { entriesToWire } from "../../../src/net/wire/codec.ts";

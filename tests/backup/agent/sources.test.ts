@@ -1,7 +1,7 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { RemoteSources, type AgentUser } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import { DirectTransport } from "../../../src/calling/direct.ts";
+import { DirectTransport } from "../../../src/client-core/direct.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { errorOfStatus } from "../../../src/net/rpc-client.ts";
 import { defined } from "../../../src/base/assert.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { MissingKey } from "../../../src/backup/objects/encryption.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember } from "./scripted-member.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
 import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
-import { clockWarnings } from "../../../src/client/health/clocks.ts";
+import { clockWarnings } from "../../../src/health/clocks.ts";
 import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 

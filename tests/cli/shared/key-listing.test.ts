@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { keyTable } from "../../../src/cli/shared/key-listing.ts";
-import type { EtcdClient } from "../../../src/client/etcd-client.ts";
-import type { HistoryCalls } from "../../../src/client/history.ts";
+import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
+import type { HistoryCalls } from "../../../src/cli-client/history.ts";
 
 /** Returns a cluster whose keys come one on each page, and that changes after each page. `revisions` gets those that are asked for. */
 function clusterOf(keys: readonly string[], revisions: number[]): ClusterHistorySource {

@@ -1,7 +1,7 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import type { Node } from "../../../src/engine/node/node.ts";
 import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import { appendEntries } from "../raft/raft-values.ts";

@@ -1,4 +1,4 @@
-import type { Clock, Timer } from "../../../src/engine/node/clock.ts";
+import type { Clock, Timer } from "../../../src/base/clock.ts";
 
 interface Due {
   readonly atMs: number;

@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { parseMembers } from "../../../src/base/config/peers.ts";
-import { withAddresses } from "../../../src/client/cluster.ts";
+import { withAddresses } from "../../../src/leader-proxy/cluster.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";

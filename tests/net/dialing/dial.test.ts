@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ServerClients } from "../../../src/client/server-clients.ts";
+import { ServerClients } from "../../../src/leader-proxy/server-clients.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { peerFailures, PeerWatch } from "../../../src/server/peer-watch.ts";
 import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { coversEarlierAttempts, isUncertain } from "../../../src/client/attempt-outcome.ts";
+import { coversEarlierAttempts, isUncertain } from "../../../src/leader-proxy/attempt-outcome.ts";
 import { DAMAGED, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {

@@ -1,5 +1,5 @@
 /** Writes new keys with the TypeScript client, and remembers those that were acknowledged. */
-import { hasCode } from "../../../src/calling/errors.ts";
+import { hasCode } from "../../../src/client-core/errors.ts";
 import { connect } from "../../../src/sdk/index.ts";
 import { slowly } from "./node.ts";
 

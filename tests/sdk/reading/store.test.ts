@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { Readable } from "node:stream";
-import type { Connection } from "../../../src/calling/connection.ts";
+import type { Connection } from "../../../src/client-core/connection.ts";
 import { KvError, connect } from "../../../src/sdk/index.ts";
 import { readPage, type PageRequest } from "../../../src/sdk/reading/pages.ts";
 import { waitFor } from "../../harness/waiting.ts";

@@ -1,6 +1,6 @@
 import { expect, mock, test } from "bun:test";
 import { once } from "node:events";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
 import { Holdings } from "../../../src/sdk/holdings.ts";
 import type { HeldLock } from "../../../src/sdk/locks.ts";

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
-import type { Connection } from "../../../src/calling/connection.ts";
-import { RPCS } from "../../../src/calling/rpcs.ts";
+import type { Connection } from "../../../src/client-core/connection.ts";
+import { RPCS } from "../../../src/client-core/rpcs.ts";
 import type { CallOptions } from "../../../src/sdk/types.ts";
 import { NO_LEASE, type Refusal } from "./model-store.ts";
 import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";

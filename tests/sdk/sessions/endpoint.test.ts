@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { STATUS } from "../../../src/net/grpc/status.ts";
-import { Endpoint } from "../../../src/calling/endpoint.ts";
-import { failureOf } from "../../../src/calling/failure.ts";
-import { RPCS } from "../../../src/calling/rpcs.ts";
+import { Endpoint } from "../../../src/client-core/endpoint.ts";
+import { failureOf } from "../../../src/client-core/failure.ts";
+import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { DENIED, ScriptedServers, statusOf, WITHOUT_LEADER } from "./scripted-servers.ts";
 
 const FOREVER = { deadline: Infinity };

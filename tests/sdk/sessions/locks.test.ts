@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { pause } from "../../../src/engine/node/clock.ts";
+import { pause } from "../../../src/base/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
 import { NO_LEASE } from "./model-store.ts";
 import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";

@@ -1,13 +1,13 @@
 /** The real client in virtual time. Its gRPC library is replaced by one that calls scripted servers. */
 import { EventEmitter } from "node:events";
 import { expect, mock, spyOn } from "bun:test";
-import { pause, type Clock, type Timer } from "../../../src/engine/node/clock.ts";
+import { pause, type Clock, type Timer } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
-import type { Channel } from "../../../src/calling/channel.ts";
-import { Connection, type ConnectionSettings } from "../../../src/calling/connection.ts";
-import type { KvError } from "../../../src/calling/errors.ts";
-import { RPCS } from "../../../src/calling/rpcs.ts";
+import type { Channel } from "../../../src/client-core/channel.ts";
+import { Connection, type ConnectionSettings } from "../../../src/client-core/connection.ts";
+import type { KvError } from "../../../src/client-core/errors.ts";
+import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { ModelStore, type ModelRequest, type Refusal } from "./model-store.ts";
 

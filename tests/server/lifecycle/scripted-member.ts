@@ -5,7 +5,7 @@ import { defaultConfig } from "../../../src/base/config/config.ts";
 import type { Identity } from "../../../src/engine/storage/identity.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
-import { STARTING_REASON } from "../../../src/client/server-clients.ts";
+import { STARTING_REASON } from "../../../src/leader-proxy/server-clients.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { Journal } from "../../../src/api/journal/journal.ts";
-import { NO_FLAGS } from "../../../src/client/health/command-text.ts";
-import { incidentNotes, incidentWarnings } from "../../../src/client/health/incidents.ts";
+import { NO_FLAGS } from "../../../src/health/command-text.ts";
+import { incidentNotes, incidentWarnings } from "../../../src/health/incidents.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 import { Incidents } from "../../../src/server/recording/incidents.ts";
 import { systemClock } from "../../../src/server/system.ts";

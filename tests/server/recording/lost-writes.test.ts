@@ -4,7 +4,7 @@ import { expect } from "bun:test";
 import { existsSync } from "node:fs";
 import { truncate } from "node:fs/promises";
 import { defined } from "../../../src/base/assert.ts";
-import type { Problem } from "../../../src/client/problems.ts";
+import type { Problem } from "../../../src/health/problems.ts";
 import { isWrittenSize } from "../../../src/engine/storage/log/disk-log.ts";
 import { readLogFile } from "../../../src/engine/storage/log/log-file.ts";
 import { logFileName } from "../../../src/engine/storage/server-files.ts";

@@ -54,7 +54,7 @@ export const standbyMutants: readonly Mutant[] = [
     rule: "Y6",
     violates: "Source is spared",
     what: "The watch of the source asks for fragments.",
-    file: "src/standby/calling/changes.ts",
+    file: "src/standby/rpc/changes.ts",
     find: "fragment: inFragments",
     replace: "fragment: true",
     caughtBy: "fragments",

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { codecOf } from "../../../src/net/wire/definition.ts";
 import type { Limit } from "../../../src/net/wire/wire.ts";
-import { Budget } from "../../../src/standby/calling/budget.ts";
-import { ALL_KEYS } from "../../../src/standby/calling/calls.ts";
+import { Budget } from "../../../src/standby/rpc/budget.ts";
+import { ALL_KEYS } from "../../../src/standby/rpc/calls.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const HOUR_MS = 3_600_000;

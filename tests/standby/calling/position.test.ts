@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { backlogBytes, hasSameLeader } from "../../../src/standby/calling/position.ts";
+import { backlogBytes, hasSameLeader } from "../../../src/standby/rpc/position.ts";
 
 const FORMER = { member: "a", term: 2, index: 100, bytes: 1e6, revision: 50 };
 

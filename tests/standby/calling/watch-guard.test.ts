@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { pause } from "../../../src/engine/node/clock.ts";
-import { WatchGuard } from "../../../src/standby/calling/watch-guard.ts";
+import { pause } from "../../../src/base/clock.ts";
+import { WatchGuard } from "../../../src/standby/rpc/watch-guard.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 /** The watch may be eight revisions behind. */

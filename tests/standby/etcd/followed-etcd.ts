@@ -1,9 +1,9 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import { rpc, RPCS } from "../../../src/calling/rpcs.ts";
-import { STATUS_CALL, USER_LIST, type Callee } from "../../../src/standby/calling/calls.ts";
-import { Link } from "../../../src/standby/calling/link.ts";
+import { rpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { STATUS_CALL, USER_LIST, type Callee } from "../../../src/standby/rpc/calls.ts";
+import { Link } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { dialerWith } from "../../harness/issued-certificates.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { RPCS } from "../../../src/calling/rpcs.ts";
+import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { realEtcd, type EtcdVersion } from "../../harness/programs.ts";
 import { needsProgram } from "../../needs.ts";

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import { rpc, RPCS } from "../../../src/calling/rpcs.ts";
-import { ALL_KEYS } from "../../../src/standby/calling/calls.ts";
+import { rpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { ALL_KEYS } from "../../../src/standby/rpc/calls.ts";
 import { UNCHECKED_RIGHTS } from "../../../src/standby/takeover/plan.ts";
 import { RESTART_MS } from "../../../src/standby/takeover/stop-check.ts";
 import { raftkvAtTerminal } from "../../cli/terminal-session.ts";

@@ -1,10 +1,10 @@
 /** What etcd's clients ask about the cluster: its members, and the state of one. */
 import type { Capacity } from "../../../engine/node/upkeep/capacity.ts";
-import { pause, type Clock } from "../../../engine/node/clock.ts";
+import { pause, type Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
-import { turnsClientsAway, serverProblems } from "../../../client/problems.ts";
+import { turnsClientsAway, serverProblems } from "../../../health/problems.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";

@@ -15,7 +15,7 @@ import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
-import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../client/health/member-calls.ts";
+import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../health/member-calls.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";

@@ -15,7 +15,7 @@ import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
 import { awaitable, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { GiveWay } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";

@@ -5,7 +5,7 @@
  * A caller does wait for the first renewal of a stream, and for those that it sends one after the other.
  */
 import type { LeaseId } from "../../../engine/kv/key-version.ts";
-import { pause, type Clock } from "../../../engine/node/clock.ts";
+import { pause, type Clock } from "../../../base/clock.ts";
 
 /** The least time between two gatherings. */
 const GATHER_MS = 25;

@@ -7,7 +7,7 @@ import { streaming, type ServerStream } from "../../../net/grpc/server/streaming
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import type { Timer } from "../../../engine/node/clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS, type Holder, type Rights } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";

@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { callBackup } from "../../shared/archive/backup-calls.ts";
-import { archivesOf } from "../../../client/health/archives.ts";
+import { archivesOf } from "../../../health/archives.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { optionalArgument } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";

@@ -3,7 +3,7 @@ import { setPriority } from "node:os";
 import { proveArchive } from "../../../backup/archive/proof.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { selfCommand } from "../../../base/self-command.ts";
+import { selfCommand } from "../../../base/process/self-command.ts";
 import {
   ARCHIVE,
   ARCHIVE_OPTIONS,

@@ -1,5 +1,5 @@
 import type { Config } from "../../../base/config/config.ts";
-import { selfCommand } from "../../../base/self-command.ts";
+import { selfCommand } from "../../../base/process/self-command.ts";
 import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
 import {
   ARCHIVE_OPTIONS,

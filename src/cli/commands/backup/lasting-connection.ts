@@ -1,6 +1,6 @@
 /** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
 import type { AgentUser } from "../../../backup/agent/sources.ts";
-import type { Account } from "../../../calling/login.ts";
+import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { destinationOf } from "../../shared/connection/destination.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";

@@ -1,7 +1,7 @@
 /** The cluster that a benchmark calls: through its frontend, or at the servers themselves. */
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { LoadOperation } from "./workload.ts";

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../calling/meaning.ts";
-import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { committedIndexOf, stopVerdict } from "../../../health/stopping.ts";
 import {
   backupLagOf,
   clusterNotes,
@@ -9,23 +9,23 @@ import {
   problem,
   strangerProblem,
   type Problem,
-} from "../../../client/problems.ts";
-import { nameSuffix } from "../../../client/health/naming.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+} from "../../../health/problems.ts";
+import { nameSuffix } from "../../../health/naming.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
 import { backupLines, problemLine } from "./status.ts";
-import { archivesOf } from "../../../client/health/archives.ts";
-import { compareAt } from "../../../client/health/member-calls.ts";
+import { archivesOf } from "../../../health/archives.ts";
+import { compareAt } from "../../../health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
-import { clientCertificateNotes } from "../../../client/health/client-certificates.ts";
+import { clientCertificateNotes } from "./client-certificates.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 import { formerSourceReport } from "../follow/former-source.ts";
 import { survey } from "./survey.ts";
-import type { CallFlags } from "../../../client/health/command-text.ts";
+import type { CallFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 /** How long the followers get to receive what was committed when the command began. */

@@ -1,9 +1,9 @@
 /** `raftkv member add NAME --peer-urls URLS`. As in etcd, the member is added first, and started afterwards. */
 import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { EtcdClient } from "../../../client/etcd-client.ts";
+import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
 import { UsageError, type Done } from "../../shared/result.ts";
-import { shellWord } from "../../../client/health/command-text.ts";
+import { shellWord } from "../../../health/command-text.ts";
 
 /** A name that --initial-cluster can hold, and that a terminal shows as text. */
 const USABLE_NAME = /^[^,=\s\p{C}]{1,253}$/u;

@@ -1,9 +1,9 @@
 import { basename, dirname } from "node:path";
-import { isUnknownCall } from "../../../calling/meaning.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
 import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
-import type { FrontendClient } from "../../../client/frontend-client.ts";
+import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";

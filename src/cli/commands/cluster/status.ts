@@ -1,8 +1,8 @@
-import { TlsRefusal } from "../../../client/frontend-connection.ts";
-import { backupLagOf, clusterProblems, type Problem } from "../../../client/problems.ts";
+import { TlsRefusal } from "../../../cli-client/frontend-connection.ts";
+import { backupLagOf, clusterProblems, type Problem } from "../../../health/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { FrontendClient } from "../../../client/frontend-client.ts";
-import { askWhyWaiting } from "../../../client/waiting-member.ts";
+import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { askWhyWaiting } from "../../../cli-client/waiting-member.ts";
 import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
@@ -10,9 +10,9 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
-import { archivesOf, archiveText, gapNotes } from "../../../client/health/archives.ts";
+import { archivesOf, archiveText, gapNotes } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import { standbyNotes } from "../../../client/health/standby.ts";
+import { standbyNotes } from "../../../health/standby.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 import { printable } from "../../../base/observability/printable.ts";
 

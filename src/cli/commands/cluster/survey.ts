@@ -1,9 +1,9 @@
 /** Asks every address of `raftkv check` which cluster it serves. Clients use all of them. */
 import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
-import { certificateWarnings } from "../../../client/health/vital-warnings.ts";
-import { problem, type Problem, type ServedCluster } from "../../../client/problems.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
+import { certificateWarnings } from "../../../health/vital-warnings.ts";
+import { problem, type Problem, type ServedCluster } from "../../../health/problems.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";

@@ -4,7 +4,7 @@ import { backupOutput, isStdout, writeBackup } from "./backup-output.ts";
 import { exportLines, pastLines } from "../../../backup/export.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { inChunks } from "../../../backup/text-chunks.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { clientCommand } from "../../shared/client-command.ts";

@@ -18,7 +18,7 @@ import { saveDirectory } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreCluster } from "./restore.ts";
 import { RESTORE_TO_OPTIONS, restoreTo } from "./restore-to.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { countKeys, openPresentKeys } from "../../../backup/present-keys.ts";

@@ -1,7 +1,7 @@
 import { printable } from "../../../base/observability/printable.ts";
 import { timeText } from "../../../backup/archive/coverage-text.ts";
-import { phaseOf } from "../../../client/health/standby-phase.ts";
-import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../client/health/standby.ts";
+import { phaseOf } from "../../../health/standby-phase.ts";
+import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
 import { notesOf } from "../../../standby/claim.ts";

@@ -11,9 +11,9 @@ import {
   setFence,
   FENCE_IS_OFF,
   refusesWrites,
-} from "../../../standby/calling/fence.ts";
-import { asksForLogin, refusal, requireRoot } from "../../../standby/calling/calls.ts";
-import type { Link, Side } from "../../../standby/calling/link.ts";
+} from "../../../standby/rpc/fence.ts";
+import { asksForLogin, refusal, requireRoot } from "../../../standby/rpc/calls.ts";
+import type { Link, Side } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
 import { hasUnsafeFence } from "../../../standby/users.ts";
 import { UNCHECKED_RIGHTS, type Plan } from "../../../standby/takeover/plan.ts";

@@ -2,7 +2,7 @@
 import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
-import type { Side } from "../../../standby/calling/link.ts";
+import type { Side } from "../../../standby/rpc/link.ts";
 import { notesOf } from "../../../standby/claim.ts";
 import { answererAt } from "../../../standby/members.ts";
 import { runningSourceText } from "../../../standby/source.ts";

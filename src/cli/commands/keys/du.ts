@@ -1,7 +1,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
-import { FrontendConnection } from "../../../client/frontend-connection.ts";
+import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { MAX_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
 import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";

@@ -1,7 +1,7 @@
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { FrontendConnection } from "../../../client/frontend-connection.ts";
-import { onAbort, type Budget } from "../../../calling/budget.ts";
-import { hasCode } from "../../../calling/errors.ts";
+import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
+import { onAbort, type Budget } from "../../../client-core/budget.ts";
+import { hasCode } from "../../../client-core/errors.ts";
 import { HeldLease } from "../../../sdk/lease.ts";
 import { acquire, type Contender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";

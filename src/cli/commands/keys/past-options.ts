@@ -12,8 +12,8 @@ import {
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
 import { formatTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
-import { EtcdClient } from "../../../client/etcd-client.ts";
-import { HistoryClient } from "../../../client/history.ts";
+import { EtcdClient } from "../../../cli-client/etcd-client.ts";
+import { HistoryClient } from "../../../cli-client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";

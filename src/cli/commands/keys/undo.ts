@@ -9,8 +9,8 @@ import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../calling/meaning.ts";
-import { FrontendClient } from "../../../client/frontend-client.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";

@@ -1,8 +1,8 @@
 import { countGarbage } from "../../../backup/garbage.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
-import { FrontendConnection } from "../../../client/frontend-connection.ts";
-import { hasCode } from "../../../calling/errors.ts";
+import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
+import { hasCode } from "../../../client-core/errors.ts";
 import { Watch } from "../../../sdk/watch.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";

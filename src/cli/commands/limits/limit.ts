@@ -1,6 +1,6 @@
 /** `raftkv limit …`: sets, lists and removes the limits of prefixes and users. */
 import { RaftKvError } from "../../../base/errors.ts";
-import { callLimits } from "../../../client/limits.ts";
+import { callLimits } from "../../../cli-client/limits.ts";
 import {
   limitProblem,
   MAX_LIMIT_NAME_BYTES,

@@ -1,6 +1,6 @@
 import { dirname, resolve } from "node:path";
 import { isLoopback } from "../../../base/loopback.ts";
-import { selfCommand } from "../../../base/self-command.ts";
+import { selfCommand } from "../../../base/process/self-command.ts";
 import type { Seed } from "../../../frontend/seed-search.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
 import { formatAddress, listenHosts } from "../../../base/config/peers.ts";

@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { selfCommand } from "../../../base/self-command.ts";
+import { selfCommand } from "../../../base/process/self-command.ts";
 import { serverAddress, serverPort, type Config } from "../../../base/config/config.ts";
 import {
   formatAddress,
@@ -10,7 +10,7 @@ import {
 } from "../../../base/config/peers.ts";
 import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
-import { Addresses } from "../../../client/addresses.ts";
+import { Addresses } from "../../../net/member-addresses.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import {
   DEFAULT_OPTIONS,

@@ -1,6 +1,6 @@
 /** `raftkv role …`: manages roles and their permissions. */
 import { printable } from "../../../base/observability/printable.ts";
-import type { EtcdPermission } from "../../../client/etcd-client.ts";
+import type { EtcdPermission } from "../../../cli-client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";

@@ -1,7 +1,7 @@
 /** Calls the service Backup of raft.proto for a command, at a frontend or a member. */
 import type { Dialer } from "../../../net/dialer.ts";
 import { type RequestOf, type ResponseOf, nativeRpc } from "../../../net/rpc-client.ts";
-import { FrontendConnection } from "../../../client/frontend-connection.ts";
+import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 
 export interface BackupConnection {
   readonly address: string;

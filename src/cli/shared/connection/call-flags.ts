@@ -1,5 +1,5 @@
 /** The connection flags for the commands that a command advises. Variables apply to those too, so only given options are repeated. */
-import type { CallFlags } from "../../../client/health/command-text.ts";
+import type { CallFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import type { GivenOptions } from "../command.ts";
 import { reachableAddresses } from "../values.ts";

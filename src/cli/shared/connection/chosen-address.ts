@@ -1,6 +1,6 @@
 /** Which frontend or member a command calls. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { FrontendConnection } from "../../../client/frontend-connection.ts";
+import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 

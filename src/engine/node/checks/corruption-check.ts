@@ -7,7 +7,7 @@
  */
 import type { Command } from "../../kv/commands/command.ts";
 import type { MemberId, Term } from "../../raft/entry.ts";
-import type { Timer } from "../clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, PeerReply } from "../peer-message.ts";

@@ -5,7 +5,7 @@
  */
 import type { MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
-import type { Clock } from "../clock.ts";
+import type { Clock } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** A reply that was delayed makes its clock seem so much slower. */

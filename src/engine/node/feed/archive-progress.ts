@@ -1,7 +1,7 @@
 /** What a member knows of the archives (K7). Only their names are replicated, so agents repeat their reports. */
 import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
-import type { Clock } from "../clock.ts";
+import type { Clock } from "../../../base/clock.ts";
 
 /** An agent's need of the log counts for so long after its last report, or until another agent of its archive reports. */
 const AGENT_SILENCE_MS = 30_000;

@@ -1,6 +1,6 @@
 /** The one place that logs and counts what a member has repaired. */
 import type { Logger } from "../../../base/observability/logger.ts";
-import type { Clock } from "../clock.ts";
+import type { Clock } from "../../../base/clock.ts";
 
 /** What was damaged. "rebuild": files were rebuilt at a start. */
 export const REPAIR_KINDS = ["value", "keys", "checkpoint", "log", "state", "rebuild"] as const;

@@ -5,7 +5,7 @@
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import type { FileScrubber } from "../../storage/file-scrubber.ts";
-import type { Timer } from "../clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** Between two pieces that are checked: at most 4 MB/s. */

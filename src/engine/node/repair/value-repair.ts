@@ -9,7 +9,7 @@ import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { hasMajority } from "../../raft/quorum.ts";
 import { withoutAdvice } from "../../storage/refusal.ts";
-import { pause, type Timer } from "../clock.ts";
+import { pause, type Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
 import { copyOf } from "../../kv/store/value-copy.ts";

@@ -8,7 +8,7 @@ import type { Retention } from "../../../base/config/retention.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
-import type { Clock, Timer } from "../clock.ts";
+import type { Clock, Timer } from "../../../base/clock.ts";
 import type { HistoryOptions } from "../node-parts.ts";
 import type { Node } from "../node.ts";
 import type { Capacity } from "./capacity.ts";

@@ -1,7 +1,7 @@
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import { lacksDescriptors } from "../../storage/fs/reserve.ts";
-import type { Clock, Timer } from "../clock.ts";
+import type { Clock, Timer } from "../../../base/clock.ts";
 import { TIGHT_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };

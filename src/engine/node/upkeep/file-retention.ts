@@ -18,7 +18,7 @@ import {
   type Hold,
   type ReplacedFile,
 } from "../../storage/retention/retention-rule.ts";
-import type { Timer } from "../clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { ArchiveProgress } from "../feed/archive-progress.ts";
 import type { HoldOptions, NodeContext } from "../node-parts.ts";
 

@@ -3,7 +3,7 @@
  * the store reaches a limit (W8). The client's watch then ends as compacted, and its range or backup fails.
  */
 import type { Pins, Pressure } from "../../kv/store/pins.ts";
-import type { Timer } from "../clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** Of the quota, the memory or the disk. Above the share at which the history is compacted, and below that of etcd's alert. */

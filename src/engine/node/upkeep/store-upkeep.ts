@@ -4,7 +4,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
-import type { Timer } from "../clock.ts";
+import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { PinLimit } from "./pin-limit.ts";
 

@@ -16,9 +16,9 @@ import {
 import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
 
 import { AssertionError } from "../../../base/assert.ts";
-import { descriptorShares } from "../../../base/descriptors.ts";
+import { descriptorShares } from "../../../base/process/descriptors.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { restrictUmask } from "../../../base/umask.ts";
+import { restrictUmask } from "../../../base/process/umask.ts";
 import {
   buffersOf,
   VanishedFileError,

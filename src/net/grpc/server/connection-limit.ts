@@ -4,7 +4,7 @@
  * Beyond the limit, each port still accepts a few spare connections, because only its first request shows whether a connection is
  * that of a member or a probe. A spare connection serves no calls of clients. It gives way to a newer one, unless a member uses it.
  */
-import { descriptorShares } from "../../../base/descriptors.ts";
+import { descriptorShares } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /** What a call may do on a spare connection. "member": it is served, and keeps the connection. "probe": it is served. */

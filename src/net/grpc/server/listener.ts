@@ -1,7 +1,7 @@
 import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
 import { describeError, isUnsupported, RaftKvError } from "../../../base/errors.ts";
-import { INHERITED_UMASK } from "../../../base/umask.ts";
+import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import type { PortConnections } from "./connection-limit.ts";
 import { withOffers } from "./offered-connection.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";

@@ -14,7 +14,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
-import { quotedCommand } from "../../../client/health/command-text.ts";
+import { quotedCommand } from "../../../health/command-text.ts";
 
 /** Records that the last start of a server or a frontend had --force-new-cluster. */
 export class ForceMark {

@@ -1,7 +1,7 @@
 /** Gathers the facts for `decide`, and keeps those that outlast one round of the member's loop. */
 import { assert } from "../../../base/assert.ts";
 import { RaftKvError, expectedError } from "../../../base/errors.ts";
-import type { Clock } from "../../../engine/node/clock.ts";
+import type { Clock } from "../../../base/clock.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberOptions } from "../../options.ts";
 import { clustersAmong } from "../model/clusters.ts";

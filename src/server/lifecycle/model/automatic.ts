@@ -16,7 +16,7 @@
  *   any              an order may act (verdict.ts), and is this member's job      see `stepOfOrder`
  *   in use           unless they are a copy from elsewhere, or beyond repair      serve
  */
-import { ADVISED_BUMP, MIN_VOTERS } from "../../../client/health/advice.ts";
+import { ADVISED_BUMP, MIN_VOTERS } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { LISTEN_MS, awaitCallers, serveUnlessSecond } from "./clusters.ts";
 import {

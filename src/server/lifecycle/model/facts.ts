@@ -1,6 +1,6 @@
 /** Everything from which `decide` chooses a step. facts/ gathers it. */
 import { assert } from "../../../base/assert.ts";
-import type { ArchiveReach } from "../../../client/health/archive-choice.ts";
+import type { ArchiveReach } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, RankedFiles } from "../../../engine/storage/recovery/survivor-ranking.ts";

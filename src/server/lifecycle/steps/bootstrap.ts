@@ -23,7 +23,7 @@ import { answersOf, askAll, type Outcome } from "../../../base/ask-all.ts";
 import { defined } from "../../../base/assert.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { formatPeers } from "../../../base/config/peers.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";

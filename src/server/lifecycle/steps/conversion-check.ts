@@ -6,7 +6,7 @@
  */
 import { access, constants, stat, statfs } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { convertedMembers, type ConvertedMembers } from "../../../etcd-files/converted-cluster.ts";
 import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";

@@ -26,7 +26,7 @@ import { reportLongWork } from "../../../base/long-work.ts";
 import { createLogger, type Logger } from "../../../base/observability/logger.ts";
 import { authItems } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { Member } from "../../../engine/raft/entry.ts";
 import { replaceEtcdFiles } from "../../../etcd-files/conversion-files.ts";
 import {

@@ -5,7 +5,7 @@
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
 import { endsBefore } from "../../../engine/raft/snapshot-position.ts";

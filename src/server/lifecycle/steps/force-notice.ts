@@ -1,7 +1,7 @@
 /** Shows the other members that this one is being forced, so that only one of several gets a cluster (model/force-guard.ts). */
 import { remoteSource } from "../../../api/peer/member-files.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
 import type { ServerProcess } from "../../options.ts";

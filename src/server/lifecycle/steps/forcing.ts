@@ -1,8 +1,8 @@
 /** Makes the survivor of a cluster that has lost its majority go on alone (storage/recovery/forced-cluster.ts), if the others allow it. */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { ADVISED_BUMP } from "../../../client/health/advice.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { ADVISED_BUMP } from "../../../health/advice.ts";
+import { pause } from "../../../base/clock.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {
   type ForcedCluster,

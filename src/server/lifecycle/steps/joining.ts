@@ -18,7 +18,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../../engine/kv/cluster-version.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import { memberOf, incarnationField } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../../engine/raft/hard-state.ts";

@@ -1,6 +1,6 @@
 /** The steps that only save what a member has found out. A member that serves can take them, too. */
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
-import { saveCommand } from "../../../client/health/command-text.ts";
+import { saveCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { LeftBehindError } from "../../../engine/storage/refusal.ts";
 import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";

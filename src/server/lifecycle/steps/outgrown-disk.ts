@@ -1,10 +1,10 @@
 /** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (I9). starting-over.ts does it. */
-import { nextPoll, type Clock } from "../../../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../../../base/clock.ts";
 import { bytesToInstall } from "../../../engine/node/upkeep/disk-policy.ts";
 import type { DiskSpace } from "../../../engine/node/upkeep/disk-space.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
-import { MIN_VOTERS } from "../../../client/health/advice.ts";
+import { MIN_VOTERS } from "../../../health/advice.ts";
 
 const LOOK_MS = 1000;
 /** A checkpoint or a collection of its own may still make room. */

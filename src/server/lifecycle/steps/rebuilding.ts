@@ -16,7 +16,7 @@ import { NO_USERS } from "../../../auth/guard.ts";
 import { readFileHandler, fetchValuesHandler, remoteSource } from "../../../api/peer/member-files.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import { DAMAGED_COPY_SHARE } from "../../../engine/node/upkeep/disk-policy.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
@@ -49,7 +49,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
 import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copied-member.ts";
-import { damagedAdvice, salvageAdvice } from "../../../client/health/advice.ts";
+import { damagedAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { callRoll } from "./roll-call.ts";
 

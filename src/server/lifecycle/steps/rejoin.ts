@@ -31,13 +31,13 @@ import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import { rejoinByTerm } from "../../legacy/rejoin-by-term.ts";
 import { DuplicateError } from "../../membership/own-address.ts";
 import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
-import { MIN_VOTERS } from "../../../client/health/advice.ts";
+import { MIN_VOTERS } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;

@@ -1,7 +1,7 @@
 /** Carries a backup to the member that waits for it. The volume of an archive can often be mounted in only one pod. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { Dialer } from "../../../net/dialer.ts";

@@ -2,7 +2,7 @@
  * The IP addresses of the simulated machines, and their name server. A host that ends in ".test" is a name, and any other is an IP address.
  * Until it moves, the machine "m0" has the address "m0". Its name is "m0.test".
  */
-import { pause, type Clock } from "../../../engine/node/clock.ts";
+import { pause, type Clock } from "../../../base/clock.ts";
 import type { NameSource } from "../../../net/dialing/resolver.ts";
 
 export type NameFault = "silent" | "slow" | "unknown";

@@ -1,7 +1,7 @@
 /** Carries the encoded messages of unary calls, watches and snapshots between simulated processes, in place of sockets and HTTP/2. */
 import type { GrpcPort } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { pause } from "../../../engine/node/clock.ts";
+import { pause } from "../../../base/clock.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import type { Environment } from "../../environment.ts";
 import type { SimProcess } from "../process.ts";

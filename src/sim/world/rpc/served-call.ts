@@ -1,4 +1,4 @@
-import type { Clock } from "../../../engine/node/clock.ts";
+import type { Clock } from "../../../base/clock.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";

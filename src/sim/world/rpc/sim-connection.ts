@@ -1,6 +1,6 @@
 /** A client's connection and its calls, without sockets and HTTP/2. Its latency is constant, so its messages stay in order. */
 import { ByteChain } from "../../../base/byte-chain.ts";
-import type { Clock, Timer } from "../../../engine/node/clock.ts";
+import type { Clock, Timer } from "../../../base/clock.ts";
 import type { CallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone, ConnectionUser } from "../../../net/grpc/client/connector.ts";

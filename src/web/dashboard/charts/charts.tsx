@@ -7,7 +7,7 @@ import { MissingMembers } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
 import { choosePeriod, RANGES, type Period } from "./period.ts";
 import { CHARTS, stepsOf } from "./series.ts";
-import { memberName, type NamedMember } from "../../../client/health/naming.ts";
+import { memberName, type NamedMember } from "../../../health/naming.ts";
 
 /** Each poll asks all members for the whole range, so longer ranges are polled less often. */
 const POLLS_PER_RANGE = 60;

@@ -2,7 +2,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/wire.ts";
 import { formatDuration, formatRate, formatRounded } from "../format.ts";
-import { memberName } from "../../../client/health/naming.ts";
+import { memberName } from "../../../health/naming.ts";
 
 /** Members take a sample every 5 seconds. A sum over a younger step would lack some members. */
 const SETTLED_MS = 6000;

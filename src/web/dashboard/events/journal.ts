@@ -6,7 +6,7 @@ import { formatCount, formatMoment, messageOf, utf8Of } from "../format.ts";
 import type { Tone } from "../health.ts";
 import { usePolling, type Polled } from "../hooks.ts";
 import { formatName } from "../load/name.ts";
-import { memberName } from "../../../client/health/naming.ts";
+import { memberName } from "../../../health/naming.ts";
 
 const POLL_MS = 30_000;
 

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
 import { defined } from "../../../../src/base/assert.ts";
-import type { Problem, ProblemKind } from "../../../../src/client/problems.ts";
+import type { Problem, ProblemKind } from "../../../../src/health/problems.ts";
 import {
   CORRUPT_MARK,
   OTHER_HISTORY_MARK,

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
-import { fenceOf } from "../../../../src/standby/calling/fence.ts";
+import { fenceOf } from "../../../../src/standby/rpc/fence.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { longTest } from "../../../long-test.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";

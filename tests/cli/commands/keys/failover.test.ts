@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { EtcdClient } from "../../../../src/client/etcd-client.ts";
+import { EtcdClient } from "../../../../src/cli-client/etcd-client.ts";
 import { startCluster } from "../../../../src/sdk/testing/index.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";

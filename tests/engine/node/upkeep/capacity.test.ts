@@ -3,7 +3,7 @@ import { parseConfig } from "../../../../src/base/config/config.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { Capacity } from "../../../../src/engine/node/upkeep/capacity.ts";
-import type { Clock } from "../../../../src/engine/node/clock.ts";
+import type { Clock } from "../../../../src/base/clock.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
 import { Compactor } from "../../../../src/engine/node/upkeep/compactor.ts";
 import { tidy } from "../../kv/stores.ts";

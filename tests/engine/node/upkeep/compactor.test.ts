@@ -1,7 +1,7 @@
 import { expect, mock, test } from "bun:test";
 import type { Command, CompactCommand } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import type { Clock } from "../../../../src/engine/node/clock.ts";
+import type { Clock } from "../../../../src/base/clock.ts";
 import type { Node } from "../../../../src/engine/node/node.ts";
 import type { HistoryOptions, NodeObserver } from "../../../../src/engine/node/node-parts.ts";
 import { put, putMany } from "../../kv/command-arbitrary.ts";

@@ -1,6 +1,6 @@
 import { afterEach, expect, test } from "bun:test";
 import { fileURLToPath } from "node:url";
-import { sharesOf } from "../../../../src/base/descriptors.ts";
+import { sharesOf } from "../../../../src/base/process/descriptors.ts";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";

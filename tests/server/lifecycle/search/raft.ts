@@ -1,5 +1,5 @@
 /** Raft, reduced to "a majority commits". An election is an event. Replication and the loss of a leader take no time. */
-import { MIN_VOTERS } from "../../../../src/client/health/advice.ts";
+import { MIN_VOTERS } from "../../../../src/health/advice.ts";
 import { memoized, shared } from "./sharing.ts";
 import {
   type Entry,

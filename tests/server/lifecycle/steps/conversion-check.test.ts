@@ -1,5 +1,5 @@
 import * as files from "node:fs/promises";
-import * as clocks from "../../../../src/engine/node/clock.ts";
+import * as clocks from "../../../../src/base/clock.ts";
 import * as directories from "../../../../src/etcd-files/data-directory.ts";
 import * as conversion from "../../../../src/server/lifecycle/steps/conversion.ts";
 import { afterEach, expect, mock, spyOn, test } from "bun:test";

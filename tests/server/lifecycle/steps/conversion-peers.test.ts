@@ -1,11 +1,11 @@
 /** One member of etcd is converted among scripted ones. Its files are real, and its clock is virtual. */
 import * as files from "node:fs/promises";
-import * as clocks from "../../../../src/engine/node/clock.ts";
+import * as clocks from "../../../../src/base/clock.ts";
 import * as secrets from "../../../../src/server/shared-secret.ts";
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { describeError } from "../../../../src/base/errors.ts";
-import { Addresses } from "../../../../src/client/addresses.ts";
+import { Addresses } from "../../../../src/net/member-addresses.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";

@@ -3,7 +3,7 @@ import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { Journal } from "../../../../src/api/journal/journal.ts";
 import { Authenticator } from "../../../../src/auth/identity.ts";
-import { Addresses } from "../../../../src/client/addresses.ts";
+import { Addresses } from "../../../../src/net/member-addresses.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { convertedMembers } from "../../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";

@@ -4,7 +4,7 @@ import type { PeerAddress } from "../../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus, WireCode } from "../../../../src/net/wire/wire.ts";
-import { Addresses } from "../../../../src/client/addresses.ts";
+import { Addresses } from "../../../../src/net/member-addresses.ts";
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { OS_SYSTEM } from "../../../../src/server/system.ts";

@@ -4,7 +4,7 @@ import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
 import { Authenticator } from "../../../../src/auth/identity.ts";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { Random } from "../../../../src/base/random.ts";
-import { Addresses } from "../../../../src/client/addresses.ts";
+import { Addresses } from "../../../../src/net/member-addresses.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";

@@ -1,0 +1,116 @@
+import { RaftKvError } from "../base/errors.ts";
+import { endingIn, isUnknownCall } from "../client-core/meaning.ts";
+import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { STATUS } from "../net/grpc/status.ts";
+import { rpcByName, RPCS } from "../client-core/rpcs.ts";
+import { callingUser } from "./frontend-client.ts";
+import { FrontendConnection } from "./frontend-connection.ts";
+import type { Messages, Services } from "../../proto/index.ts";
+import type { CodecOptions } from "../net/wire/message-codec.ts";
+
+/** Integers are signed, and strings: they may have 64 bits, and commands print them as JSON. */
+const OPTIONS: CodecOptions = {
+  kinds: {
+    int64: "decimal",
+    uint64: "decimal",
+    uint32: "number",
+    bool: "bool",
+    enum: "enum",
+    string: "string",
+    bytes: "bytes",
+  },
+  maxFields: Infinity,
+};
+
+/** A generated type as OPTIONS decodes it. Servers always send the header of a response. */
+type Received<Value> = Value extends bigint
+  ? string
+  : Value extends Buffer
+    ? Value
+    : {
+        readonly [Field in keyof Value]: Received<
+          Field extends "header" ? NonNullable<Value[Field]> : Value[Field]
+        >;
+      };
+
+/** A generated type as a command sends it. */
+type Sent<Value> = Value extends bigint
+  ? string | number
+  : Value extends Buffer
+    ? Uint8Array
+    : { readonly [Field in keyof Value]?: Sent<Value[Field]> };
+
+export type EtcdKeyValue = Received<Messages["mvccpb.KeyValue"]>;
+export type EtcdPermission = Messages["authpb.Permission"];
+
+type Prefixed<Service extends string, Rpcs> = { [M in keyof Rpcs & string as `${Service}/${M}`]: Rpcs[M] };
+
+type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
+  Prefixed<"Lease", Services["etcdserverpb.Lease"]> &
+  Prefixed<"Cluster", Services["etcdserverpb.Cluster"]> &
+  Prefixed<"Auth", Services["etcdserverpb.Auth"]>;
+
+type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
+
+/** Calls the API of etcd at a frontend, for a command. */
+export class EtcdClient implements Disposable {
+  readonly #connection: FrontendConnection;
+
+  /** The parameters are those of FrontendConnection. */
+  constructor(
+    addresses: string | readonly string[],
+    timeoutMs: number,
+    dialer: Dialer = PLAIN_DIALER,
+    maxResponseBytes?: number,
+  ) {
+    this.#connection = new FrontendConnection(addresses, timeoutMs, dialer, maxResponseBytes);
+  }
+
+  /** Rejects with RaftKvError. */
+  async call<M extends keyof EtcdRpcs>(
+    method: M,
+    request: Sent<EtcdRpcs[M]["request"]> & object,
+    timeoutMs?: number,
+  ): Promise<EtcdResponse<M>> {
+    const [service = "", name = ""] = method.split("/");
+    const rpc = rpcByName(`etcdserverpb.${service}`, name, OPTIONS);
+    try {
+      return (await this.#connection.call(rpc, request, timeoutMs)) as EtcdResponse<M>;
+    } catch (error) {
+      if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
+        throw error;
+      // The error of etcd does not name the user.
+      const user = await callingUser(this.#connection);
+      if (user === null) throw error;
+      throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
+        cause: error.cause,
+      });
+    }
+  }
+
+  /**
+   * etcd writes AuthStatus to its log, and members of 3.4 panic on that entry. So etcd gets a login without a name instead, which RaftKV
+   * would record as a failed one. Rejects with RaftKvError.
+   */
+  async isAuthEnabled(): Promise<boolean> {
+    try {
+      // Every release of RaftKV answers this without a login or a leader, and etcd does not know it.
+      await this.#connection.call(RPCS.whoAmI, {});
+      return (await this.call("Auth/AuthStatus", {})).enabled;
+    } catch (error) {
+      if (!isUnknownCall(error)) throw error;
+    }
+    try {
+      await this.call("Auth/Authenticate", {});
+    } catch (error) {
+      const status = endingIn(error)?.status;
+      if (status === STATUS.failedPrecondition) return false;
+      if (status !== STATUS.invalidArgument) throw error;
+    }
+    return true;
+  }
+
+  [Symbol.dispose](): void {
+    this.#connection[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,79 @@
+import type { ServiceDefinition } from "@grpc/grpc-js";
+import type { PackageDefinition } from "@grpc/proto-loader";
+import { defined } from "../base/assert.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
+import { schema } from "../net/wire/definition.ts";
+import { codeOfReply } from "../net/wire/error-codes.ts";
+import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
+import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
+import { RPCS } from "../client-core/rpcs.ts";
+import { FrontendConnection } from "./frontend-connection.ts";
+import { protoLoader } from "./grpc-libraries.ts";
+
+/** Every reply of a frontend, and most of a server, has these fields. */
+interface CodedReply {
+  readonly code: WireCode;
+  readonly error: string;
+}
+
+type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
+
+/** Loaded by the first call: that takes a quarter of the start of every process. */
+let definitions: PackageDefinition | null = null;
+
+/** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
+function frontEnd(): ServiceDefinition {
+  definitions ??= protoLoader().fromJSON(schema.toJSON(), {
+    keepCase: true,
+    longs: Number,
+    enums: String,
+    defaults: true,
+  });
+  return definitions["raft.FrontEnd"] as ServiceDefinition;
+}
+
+/** Calls the service FrontEnd for a command. */
+export class FrontendClient implements Disposable {
+  readonly address: string;
+  readonly dialer: Dialer;
+  readonly #connection: FrontendConnection;
+
+  /** `address` is "host:port". `timeoutMs` limits each call. */
+  constructor(address: string, timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
+    this.address = address;
+    this.dialer = dialer;
+    this.#connection = new FrontendConnection(address, timeoutMs, dialer);
+  }
+
+  /** Rejects with RaftKvError when the frontend cannot be reached, and when its answer is an error. */
+  async call<M extends FrontEndMethod>(
+    method: M,
+    request: RequestOf<"FrontEnd", M>,
+    timeoutMs?: number,
+  ): Promise<ResponseOf<"FrontEnd", M>> {
+    const reply = await this.#connection.call(
+      defined(frontEnd()[method], `no RPC FrontEnd.${method}`),
+      request,
+      timeoutMs,
+    );
+    checkReply(reply as CodedReply);
+    return reply as ResponseOf<"FrontEnd", M>;
+  }
+
+  [Symbol.dispose](): void {
+    this.#connection[Symbol.dispose]();
+  }
+}
+
+/** Resolves to the user for whom `connection` calls; null if there is none, or rights do not count, or the call fails. */
+export async function callingUser(connection: FrontendConnection): Promise<string | null> {
+  const rights = await connection.call(RPCS.whoAmI, {}).catch(() => null);
+  return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
+}
+
+/** Throws the RaftKvError that the answer of a server or a frontend holds, if any. Its cause is the answer. */
+export function checkReply(reply: CodedReply): void {
+  const { code, error } = reply;
+  if (code !== "OK") throw new RaftKvError(codeOfReply(code), error, { cause: reply });
+}

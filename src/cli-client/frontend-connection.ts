@@ -1,0 +1,244 @@
+import type { ServiceError } from "@grpc/grpc-js";
+import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { endingOf, isUnknownCall } from "../client-core/meaning.ts";
+import type { Dialer } from "../net/dialer.ts";
+import { splitAddress } from "../net/grpc/client/client-socket.ts";
+import { socketProblem } from "../net/grpc/socket-problem.ts";
+import { STATUS } from "../net/grpc/status.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
+import { codeOfStatus } from "../net/wire/error-codes.ts";
+import { explanationOf } from "../net/wire/etcd-errors.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
+import { pathsWhere, RPC } from "../net/methods.ts";
+import type { Channel } from "../client-core/channel.ts";
+import { Connection, type ConnectionSettings } from "../client-core/connection.ts";
+import { Endpoint, type Dialing } from "../client-core/endpoint.ts";
+import { KvError } from "../client-core/errors.ts";
+import { onlyReads } from "../sdk/transaction.ts";
+import { grpcJs, openChannel } from "./grpc-libraries.ts";
+
+/** They change nothing, so their outcome is never in doubt. */
+const READS = pathsWhere(
+  ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
+);
+
+/** Members apply these once, however often they come with the same ids. That does not hold for changes of members, for example. */
+const REPEATABLE_WRITES: ReadonlySet<string> = new Set(
+  [RPC.KV.Put, RPC.KV.DeleteRange, RPC.KV.Txn, RPC.Lease.LeaseGrant].map(({ path }) => path),
+);
+const LEADER_READS = pathsWhere(({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path);
+
+/** Returns how a call may be repeated until a member with a leader answers; null if it needs no leader, or must be sent once. */
+function repetitionOf(path: string, request: object): "read" | "write" | null {
+  if ("serializable" in request && request.serializable === true) return null;
+  if (LEADER_READS.has(path) || (path === RPC.KV.Txn.path && onlyReads(request))) return "read";
+  return REPEATABLE_WRITES.has(path) ? "write" : null;
+}
+
+/** No address has accepted a connection, and TLS has failed at one of them. */
+export class TlsRefusal extends RaftKvError {}
+
+/** A command's connection to frontends or members. Errors are for people: they say what happened and what to do. */
+export class FrontendConnection implements Disposable {
+  readonly #addresses: readonly string[];
+  readonly #dialer: Dialer;
+  readonly #timeoutMs: number;
+  readonly #maxResponseBytes: number;
+  /** The one that was dialed last. */
+  #address = "";
+  #channel: Channel | null = null;
+  /** For calls that are sent once. */
+  #endpoint: Endpoint | null = null;
+  #connecting: Promise<Endpoint> | null = null;
+  #failover: Connection | null = null;
+
+  /**
+   * Addresses are "host:port", and are tried in their order. `timeoutMs` limits each call, unless the call has its own limit. A response
+   * above `maxResponseBytes` is refused before it is in memory.
+   */
+  constructor(
+    addresses: string | readonly string[],
+    timeoutMs: number,
+    dialer: Dialer,
+    maxResponseBytes: number = MAX_MESSAGE_BYTES,
+  ) {
+    this.#maxResponseBytes = maxResponseBytes;
+    this.#dialer = dialer;
+    this.#addresses = [addresses].flat();
+    this.#timeoutMs = timeoutMs;
+  }
+
+  /** Resolves to the response. With one address, every call is sent once. Rejects with RaftKvError. */
+  async call<Request extends object, Response extends object>(
+    rpc: Rpc<Request, Response>,
+    request: NoInfer<Request>,
+    timeoutMs = this.#timeoutMs,
+  ): Promise<Response> {
+    // Loading the library must not use up the timeout.
+    grpcJs();
+    const budget = { deadline: performance.now() + timeoutMs };
+    const repetition = this.#addresses.length > 1 ? repetitionOf(rpc.path, request) : null;
+    if (repetition !== null) {
+      const answer = this.failover(null)[repetition](rpc, request, budget);
+      return answer.catch((error: unknown) => this.rethrow(error));
+    }
+    const attempt = await (await this.reach(timeoutMs, rpc.path)).send(rpc, request, budget);
+    if ("response" in attempt) return attempt.response;
+    throw this.#explained(attempt.error, rpc.path, timeoutMs);
+  }
+
+  /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
+  async callIfKnown<Request extends object, Answer extends object>(
+    rpc: Rpc<Request, Answer>,
+    request: Request,
+    purpose: string,
+  ): Promise<Answer> {
+    try {
+      return await this.call(rpc, request);
+    } catch (error) {
+      if (!isUnknownCall(error)) throw error;
+      const why = `the cluster at ${this.#address} is too old ${purpose}: upgrade its members and frontends`;
+      throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
+    }
+  }
+
+  /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
+  async reach(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
+    if (this.#endpoint?.isUsable === true) return this.#endpoint;
+    return (this.#connecting ??= this.#connect(timeoutMs, path).finally(() => (this.#connecting = null)));
+  }
+
+  /** Returns the connection that moves on when its member fails. It uses `login` when the token of the dialer is refused. */
+  failover(login: ConnectionSettings["login"], needsLeader = true): Connection {
+    return (this.#failover ??= new Connection({
+      ...this.#dialing(needsLeader ? { hasleader: "true" } : {}),
+      addresses: this.#addresses,
+      first: 0,
+      login,
+      timeoutMs: this.#timeoutMs,
+    }));
+  }
+
+  /** Throws an error of `failover` as RaftKvError. */
+  rethrow(error: unknown): never {
+    if (!(error instanceof KvError)) throw error;
+    const { code, message, cause } = error;
+    if (code === "unknownOutcome") throw new RaftKvError(code, message, { cause });
+    if (cause instanceof KvError) this.rethrow(cause);
+    const status = cause instanceof Error && "metadata" in cause ? (cause as ServiceError) : null;
+    if (status !== null && (code !== "unavailable" || endingOf(status).reason !== null))
+      throw this.#explained(status, null, this.#timeoutMs);
+    if (code !== "unavailable") throw new RaftKvError("failedPrecondition", message, { cause: error });
+    const what = `the cluster at ${this.#addresses.join(", ")} did not answer within ${this.#timeoutMs / 1000} s`;
+    throw new RaftKvError(code, `${what}: see "raftkv status"`, { cause: error });
+  }
+
+  [Symbol.dispose](): void {
+    this.#endpoint?.abandon();
+    this.#failover?.close();
+  }
+
+  async #connect(timeoutMs: number, path: string | null): Promise<Endpoint> {
+    const problems: string[] = [];
+    let hasTlsFailed = false;
+    const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
+    for (const address of this.#addresses) {
+      this.#endpoint?.abandon();
+      this.#endpoint = new Endpoint(this.#dialing({}), address, shareMs);
+      const outcome = await this.#endpoint.connect({ deadline: performance.now() + shareMs });
+      if (outcome === "connected") return this.#endpoint;
+      hasTlsFailed ||= (this.#channel?.tlsError ?? null) !== null;
+      // A member that waits for its cluster accepts the connection, and stays silent.
+      const silence = `no answer from ${address} within ${shareMs / 1000} s: nothing was done; ${whereToLook(path)}`;
+      problems.push(
+        this.#whyNoAddress(address) ?? (outcome === "silent" ? silence : this.#whyNotConnected(address)),
+      );
+    }
+    throw new (hasTlsFailed ? TlsRefusal : RaftKvError)("unavailable", problems.join("; "));
+  }
+
+  #whyNoAddress(address: string): string | null {
+    const { resolver } = this.#dialer.network;
+    const { host } = splitAddress(address);
+    if (resolver.known(host).length > 0) return null;
+    return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
+  }
+
+  #whyNotConnected(address: string): string {
+    const tlsError = this.#channel?.tlsError ?? null;
+    if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
+    const advice =
+      'check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"';
+    return `no frontend answers at ${address}: ${advice}`;
+  }
+
+  #dialing(headers: Readonly<Record<string, string>>): Dialing {
+    const { tls, credentials } = this.#dialer;
+    return {
+      grpc: grpcJs(),
+      dial: (address, round) => {
+        this.#address = address;
+        this.#channel = openChannel(address, tls, round, this.#maxResponseBytes);
+        return this.#channel;
+      },
+      headersOf: (address) => ({
+        ...headers,
+        ...Object.fromEntries(credentials(address).map(([name, value]) => [name, String(value)])),
+      }),
+    };
+  }
+
+  /** `path` null: the call is known to have had no effect. */
+  #explained(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
+    const address = this.#address;
+    const { reason } = endingOf(error);
+    const details = explanationOf(error.details, reason);
+    const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
+    const unanswered = (message: string) => {
+      return path === null || READS.has(path)
+        ? explain("unavailable", `${message}: ${whereToLook(path)}`)
+        : explain("unknownOutcome", `${message}: a change may still take effect`);
+    };
+    // Commands refuse empty names themselves.
+    if (reason === "noUser") {
+      return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
+    }
+    if (reason === "invalidToken") {
+      return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
+    }
+    if (reason === "notProposed") {
+      return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
+    }
+    switch (error.code) {
+      case STATUS.unavailable:
+        return unanswered(
+          reason === null || reason === "damaged"
+            ? `the connection to ${address} broke before the answer came`
+            : `the cluster did not answer (${details})`,
+        );
+      case STATUS.cancelled:
+      case STATUS.deadlineExceeded:
+        return unanswered(`no answer from ${address} within ${timeoutMs / 1000} s`);
+      case STATUS.unauthenticated: {
+        const hasCertificate = this.#dialer.tls?.credentials.hasCertificate === true;
+        const advice = hasCertificate
+          ? ""
+          : ": give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key";
+        return explain("unavailable", `${address}: ${details}${advice}`);
+      }
+      case STATUS.permissionDenied:
+        return explain("permissionDenied", details);
+      case STATUS.unimplemented:
+        return explain(
+          "failedPrecondition",
+          `${address} is not a frontend, nor a client port of this release: give one with --address`,
+        );
+      default:
+        return explain(codeOfStatus(error.code, reason), `${address}: ${details}`);
+    }
+  }
+}
+
+function whereToLook(path: string | null): string {
+  return path === RPC.FrontEnd.Status.path ? "see the log of that process" : 'see "raftkv status"';
+}

@@ -1,0 +1,74 @@
+/**
+ * The gRPC libraries that commands use, with the same checks of a server's certificate as on all other connections. They are loaded on
+ * demand: in a member they would take 3 MB, which every full garbage collection visits.
+ */
+import { once } from "node:events";
+import { isIP, type Socket } from "node:net";
+import { connect } from "node:tls";
+import type * as Grpc from "@grpc/grpc-js";
+import type * as ProtoLoader from "@grpc/proto-loader";
+import { OS_NETWORK } from "../net/dialing/os-network.ts";
+import { pinnedAddress, serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { libraryError } from "../net/grpc/tls/tls-socket.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
+import { hostOf, SocketChannel, type Channel } from "../client-core/channel.ts";
+
+export function grpcJs(): typeof Grpc {
+  const library = require("@grpc/grpc-js") as typeof Grpc;
+  // It logs errors to stderr, which it also returns.
+  library.setLogVerbosity(library.logVerbosity.NONE);
+  return library;
+}
+
+export function protoLoader(): typeof ProtoLoader {
+  return require("@grpc/proto-loader") as typeof ProtoLoader;
+}
+
+/** Returns a channel to "host:port". `tls` null: without TLS. */
+export function openChannel(
+  address: string,
+  tls: ClientTls | null,
+  round: number = 0,
+  maxResponseBytes: number = MAX_MESSAGE_BYTES,
+): Channel {
+  return new SocketChannel(grpcJs(), pinnedAddress(address), {
+    lookUp,
+    round,
+    secure: tls === null ? null : (plain) => secured(plain, hostOf(address), tls),
+    options: {
+      "grpc.max_receive_message_length": maxResponseBytes,
+      "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
+    },
+  });
+}
+
+/** Uses the resolver of this process (N1). */
+async function lookUp(host: string): Promise<readonly string[]> {
+  const { resolver } = OS_NETWORK;
+  const ips = await resolver.resolve(host);
+  if (ips.length === 0) throw new Error(resolver.problemOf(host) ?? `${host} has no address`);
+  return ips;
+}
+
+/** Rejects if the server is refused. */
+async function secured(plain: Socket, host: string, tls: ClientTls): Promise<Socket> {
+  const socket = connect({
+    socket: plain,
+    // The name that is sent to the server must not be an IP address.
+    servername: isIP(host) === 0 ? host : "localhost",
+    secureContext: tls.credentials.context,
+    ALPNProtocols: ["h2"],
+    // `serverRefusal` does both.
+    rejectUnauthorized: false,
+    checkServerIdentity: () => undefined,
+  });
+  // Errors after the handshake reach the library through its HTTP/2 session.
+  socket.on("error", () => {});
+  await once(socket, "secureConnect");
+  if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
+  const error = libraryError(socket.authorized, socket.authorizationError);
+  const refusal = serverRefusal(socket.getPeerCertificate(true), error, host, tls);
+  if (refusal === null) return socket;
+  socket.destroy();
+  throw new Error(refusal);
+}

@@ -1,0 +1,39 @@
+/**
+ * What `check` reports of the certificates of connected clients. These are notes, not problems: a connection keeps the certificate of
+ * its handshake, so the client may have a new one already.
+ */
+import { expectedError, RaftKvError } from "../../../base/errors.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
+import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
+import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
+
+export async function clientCertificateNotes(
+  frontend: FrontendClient,
+  members: readonly MemberStatus[],
+  timeoutMs: number,
+): Promise<readonly string[]> {
+  const usesTls =
+    frontend.dialer.tls !== null || members.some(({ server }) => server?.vitals?.certificateFile);
+  if (!usesTls) return [];
+  const reply = await frontend.call("ExpiringClients", {}, timeoutMs).catch(expectedError);
+  if (reply instanceof RaftKvError)
+    return [`The certificates of clients are not checked: ${causeOf(reply)}.`];
+  return [
+    ...reply.clients.map(noteOf),
+    ...(reply.hasMore ? ["The certificates of further clients expire within 30 days."] : []),
+    ...reply.missing.map(
+      ({ id, error }) => `The certificates of the clients of server ${id} are not checked: ${error}.`,
+    ),
+  ];
+}
+
+function causeOf(error: RaftKvError): string {
+  if (isUnknownCall(error)) return "the process at --address is too old";
+  return error.code === "permissionDenied" ? "that needs the rights of root" : error.message;
+}
+
+function noteOf({ name, address, endMs }: ExpiringClient): string {
+  const client = `${name || "without a name"}${address === "" ? "" : ` at ${address}`}`;
+  const end = `${endMs < Date.now() ? "expired" : "expires"} at ${new Date(endMs).toISOString().replace(".000", "")}`;
+  return `The client ${client} is connected with a certificate that ${end}. Renew it.`;
+}

@@ -1,0 +1,202 @@
+/**
+ * The next command for each state that needs an operator, and what it loses. `raftkv check`, the dashboard and the members that refuse to
+ * start all take their advice from here. What stands in double quotes can be pasted into a shell.
+ */
+import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
+import { majority } from "../engine/raft/quorum.ts";
+import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
+import { byId, nameSuffix, type Naming } from "./naming.ts";
+import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
+import { rankSurvivors, rankedFilesOf } from "../engine/storage/recovery/survivor-ranking.ts";
+import { type ArchiveSteps, archiveLocation, choiceText } from "./archive-choice.ts";
+
+/** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
+export const MIN_VOTERS = 3;
+
+/** More revisions than a cluster can have lost. */
+export const ADVISED_BUMP = 1_000_000_000;
+
+const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_BUMP), "--mark-compacted"];
+const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
+const NO_ADVICE_YET =
+  "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
+
+/** A cluster as it is seen now, and how commands reach it. */
+export interface Situation {
+  readonly members: readonly MemberStatus[];
+  readonly flags: CallFlags;
+}
+
+export function canVote({ voter, server }: MemberStatus): boolean {
+  return voter && server !== null && !server.abstains;
+}
+
+/** Returns how many more voters the cluster can lose. Negative: it has no majority. */
+export function spareVoters(members: readonly MemberStatus[]): number {
+  const voters = members.filter(({ voter }) => voter);
+  return voters.filter(canVote).length - majority(voters.length);
+}
+
+/** Returns what follows the name of a member without a status. It may run all the same, behind a firewall or paused. */
+export function absenceText(situation: Situation, member: MemberStatus): string {
+  const { id, address, supervised, waitsFor, otherServer } = member;
+  const { members, flags } = situation;
+  if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
+  const isUnstarted = latestOf(members)?.unstarted.some((each) => each.id === id);
+  if (!isUnstarted && member.failure && isHiddenByNetwork(member))
+    return `cannot be reached at ${address}, but may be running: ${failureText(member.failure, address)}`;
+  const replacement = replacementAdvice(situation, member);
+  if (otherServer) {
+    const ifLost =
+      replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
+    return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
+  }
+  if (isUnstarted)
+    return `was added at ${address}, and has never started.${isHiddenByNetwork(member) ? causeSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
+  const start = supervised ? `run ${raftkv(flags, "start-server", id)}` : "read its log, and start it again";
+  const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
+  return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;
+}
+
+/** Returns how a stopped member gets new files, as the end of a sentence; null if the others are no majority, so that nothing would work. */
+export function replacementAdvice({ members, flags }: Situation, member: MemberStatus): string | null {
+  const { id, address, supervised } = member;
+  const voters = members.filter(({ voter }) => voter);
+  const others = voters.filter((each) => each.id !== id);
+  const latest = latestOf(others);
+  if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
+  const needsAll = supervised || reportedVersion(latest.clusterVersion) < INCARNATIONS_VERSION;
+  const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? nameSuffix(members, id) !== "";
+  const loss = "It gets the data from the others, and the cluster loses nothing.";
+  if (voters.length >= MIN_VOTERS && (!needsAll || others.every(canVote))) {
+    if (supervised) return `run ${raftkv(flags, "replace", id)}. ${loss}`;
+    if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
+    // --rejoin would fail for a member whose --initial-cluster lists only itself.
+    if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
+    const peers = members.filter((each) => each.voter || each.id === id);
+    const list = peers.map((each) => `${each.id}=${each.address}`).join();
+    const rejoin = quotedCommand("--rejoin", "--cluster-id", latest.clusterId, "--peers", list);
+    return `start it with ${rejoin} in place of --bootstrap, --auto-rejoin, --restore or --join. ${loss}`;
+  }
+  const role = member.voter ? [] : ["--learner"];
+  const remove = `run ${raftkv(flags, "member", "remove", id)}`;
+  if (supervised) return `${remove}, and then ${raftkv(flags, "start-server", id)}. ${loss}`;
+  if (hasEtcdFlags) {
+    const url = `${latest.vitals?.hasPeerTls ? "https" : "http"}://${address}`;
+    const add = raftkv(flags, "member", "add", member.name || `member-${id}`, "--peer-urls", url, ...role);
+    return `${remove} and ${add}, and start it with the flags that this prints. ${loss}`;
+  }
+  const join = quotedCommand("--join", others.map((each) => each.address).join());
+  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
+}
+
+/** Returns the sentences for a cluster without a majority. */
+export function majorityAdvice({ members }: Situation, naming: Naming = byId(members)): string {
+  const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
+  const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
+  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? NO_ADVICE_YET;
+  const chosen =
+    survivor === null
+      ? "the member with the most complete log"
+      : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
+  const isSupervised = members.every(({ supervised }) => supervised);
+  // The flag acts only if the previous start did not have it (B6).
+  const mark = survivor?.vitals?.forceMark;
+  const unmark = mark
+    ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.target(survivor.id)}, `
+    : "";
+  const force = isSupervised
+    ? `stop the frontend, ${unmark}and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
+    : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_FLAGS}"`;
+  const choice =
+    survivor &&
+    choiceText(
+      {
+        name: naming.target(survivor.id),
+        lastIndex: survivor.lastLogIndex,
+        commitIndex: survivor.commitIndex,
+      },
+      members.flatMap(({ server }) => server?.archives ?? []),
+      (location) => manualArchiveSteps(location, isSupervised ? members.length : null),
+    );
+  return (
+    (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
+    (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
+    `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
+    "That loses the history, and the acknowledged writes that only the others had. " +
+    unrankedAdvice(members, survivor, naming) +
+    `${choice ?? "An archive may have more."} A stopped member may have a longer log: see "A lost majority" in the manual first.`
+  );
+}
+
+/** `supervised` is the number of members that a frontend starts; null: each has a command of its own. */
+export function manualArchiveSteps(location: string, supervised: number | null): ArchiveSteps {
+  const restore =
+    supervised === null
+      ? `stop all members, move their files away, and start each as for a new cluster, with ${quotedCommand("--restore", location, ...BUMP_FLAGS)}`
+      : `stop the frontend, move raft_state away, and run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", "--servers", supervised, ...BUMP_FLAGS)}`;
+  return {
+    status: quotedCommand("raftkv", "backup", "status", location, "--json"),
+    restore: `${restore} (add the agent's options for keys and S3)`,
+  };
+}
+
+/** Returns the member with which a cluster should go on after it has lost its majority; null if none has an entry. */
+function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
+  const candidates = statuses.filter(({ lastLogIndex }) => lastLogIndex > 0).toSorted((a, b) => a.id - b.id);
+  return (
+    rankSurvivors(Array.from(candidates, (status) => ({ ...rankedFilesOf(status), status })))[0]?.status ??
+    null
+  );
+}
+
+/** A member that waits with damaged files reports no log, and may have the best one. */
+function unrankedAdvice(
+  members: readonly MemberStatus[],
+  survivor: ServerStatus | null,
+  naming: Naming,
+): string {
+  const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
+  if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
+  const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
+  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.mention(waiting, " or ")}, force that one instead. `;
+}
+
+/** Returns the sentences for a member with damaged files, in case no other member can ever supply the data. */
+export function damagedAdvice(stateDirectory: string, stateFile: string): string {
+  return (
+    `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
+    `and start the one with the highest term and index once with "${FORCE_FLAGS}". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
+  );
+}
+
+export function salvageAdvice(stateFile: string): string {
+  const salvage = quotedCommand("raftkv", "salvage", stateFile, "salvaged.jsonl");
+  return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
+}
+
+/** Returns the sentences for a member whose files must not be used again. */
+export function discardAdvice(situation: Situation, id: number): string {
+  const member = situation.members.find((each) => each.id === id);
+  const replacement = member === undefined ? null : replacementAdvice(situation, member);
+  if (replacement === null) return "It can be replaced only while a majority runs without it.";
+  const setsAside = member?.supervised && situation.members.every((each) => each.id === id || canVote(each));
+  return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
+}
+
+/** Returns the sentences for a cluster that lacks the keys of a history in the archive with this name. */
+export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
+  const location = archiveLocation(name);
+  const source = ["--from-cluster", history, ...BUMP_FLAGS];
+  return (
+    `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +
+    `and the agent's options for keys and S3. Under a frontend, run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", ...source)} instead. ` +
+    `Either loses the writes of the new cluster. If it was meant to begin empty, run ${raftkv(flags, "backup", "forget", history)}, which deletes nothing.`
+  );
+}
+
+/** Returns the status of the member that has applied the most. */
+export function latestOf(members: readonly MemberStatus[]): ServerStatus | undefined {
+  return members.flatMap(({ server }) => server ?? []).toSorted((a, b) => b.lastApplied - a.lastApplied)[0];
+}

@@ -1,0 +1,70 @@
+/** Compares what a force and a restore would keep, after a cluster has lost its majority. */
+import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+
+/** A working agent reports four times a second. */
+const SILENT_MS = 5000;
+
+export interface SurvivingLog {
+  readonly name: string;
+  readonly lastIndex: number;
+  readonly commitIndex: number;
+}
+
+/** How an operator reaches an archive in one kind of deployment. */
+export interface ArchiveSteps {
+  /** The quoted command that prints the archive's status as JSON. */
+  readonly status: string;
+  /** Follows "To restore it instead,". */
+  readonly restore: string;
+}
+
+export type ArchiveReach = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
+
+export function isSilent({ reportAgeMs = Infinity }: ArchiveReach): boolean {
+  return reportAgeMs >= SILENT_MS;
+}
+
+/** The name of a bucket may end with its endpoint. A name of --name does not tell where the archive is. */
+export function archiveLocation(name: string): string {
+  const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
+  return bucket ?? (name.startsWith("/") ? name : "ARCHIVE");
+}
+
+/** Returns sentences. `reports` has what each member knows of each archive. */
+export function choiceText(
+  survivor: SurvivingLog,
+  reports: readonly ArchiveReach[],
+  stepsFor: (location: string) => ArchiveSteps,
+): string {
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
+  const texts = Array.from(
+    Map.groupBy(real, ({ name }) => name),
+    ([name, all]) => {
+      const latest = all.reduce((a, b) =>
+        (b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a,
+      );
+      return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocation(name)))}`;
+    },
+  );
+  const archives = texts.join(" ") || "No archive is known that could have more.";
+  return `A force keeps the log of ${survivor.name} up to entry ${survivor.lastIndex}. ${archives}`;
+}
+
+function comparison(
+  { name, lastIndex, commitIndex }: SurvivingLog,
+  archive: ArchiveReach,
+  steps: ArchiveSteps,
+): string {
+  const { reportedIndex: index = 0 } = archive;
+  const restore = `To restore it instead, ${steps.restore}.`;
+  if (index > lastIndex)
+    return `reaches entry ${index}${isSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
+  if (index === 0 || isSilent(archive))
+    return `ends at an unknown entry, and may have more: ${steps.status} shows its last index. ${restore}`;
+  if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
+  // A later leader may have committed other entries at the same indexes.
+  return (
+    `reaches entry ${index}, but ${name} knows only the entries up to ${commitIndex} to be committed. ` +
+    `If the cluster went on without ${name}, a restore keeps more; otherwise a force keeps all. ${restore}`
+  );
+}

@@ -1,0 +1,131 @@
+/** What the members know of the archives of continuous backups (K7). An archive of which they know nothing is a problem. */
+import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
+import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
+import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
+import { emptiedAdvice } from "./advice.ts";
+import { isSilent } from "./archive-choice.ts";
+
+/** A working agent stays within a second or two of its interval. */
+const BEHIND_MS = 10_000;
+const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
+
+type Warning = readonly [
+  kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
+  text: string,
+];
+
+/** Returns each archive once. Members that lack a leader or recent reports count only if all do. */
+export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
+  const servers = members.flatMap(({ server }) => server ?? []);
+  const told = preferring(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+    ({ archives = [], backupLagMs }) =>
+      archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
+  );
+  // Release 0.4 takes such a record for an archive.
+  const real = told.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
+  // Agents are upgraded after the members, and `check` must pass between two of those.
+  const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
+  return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
+    const attended = preferring(all, (each) => !isSilent(each));
+    const informed = preferring(attended, ({ mayLagMore }) => !mayLagMore);
+    // Members of release 0.5 know of no gaps.
+    const gaps = attended.find((each) => each.gaps !== undefined)?.gaps;
+    const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
+    // The proof must be from the member whose lag counts: another one may have a later report.
+    const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
+      (a, b) => (b.lagMs > a.lagMs ? b : a),
+    );
+    const { proofAgeMs: _, ...reported } = latest;
+    return {
+      ...reported,
+      lagMs,
+      mayLagMore,
+      ...(proofAgeMs !== undefined && { proofAgeMs }),
+      ...(gaps !== undefined && { gaps }),
+      ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }),
+    };
+  });
+}
+
+export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FLAGS): readonly Warning[] {
+  const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
+  const subject = `The archive ${name}`.trim();
+  // The members do not know the keys and the retention of the agent, and a command without those would do harm.
+  const advice = isSilent(archive)
+    ? "Read the log of its agent, and start that with its usual command if it has ended."
+    : "Read the log of its agent.";
+  const warnings: Warning[] = [];
+  if (isSilent(archive)) {
+    const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
+    const end =
+      name === ""
+        ? "restart the members"
+        : `run ${raftkv(flags, "backup", "forget", name)}, which deletes nothing`;
+    warnings.push([
+      "backupSilent",
+      `${subject} has had no agent ${since}. ${advice} If it is given up, ${end}.`,
+    ]);
+  } else if (fault !== "")
+    warnings.push(["backupFailing", `${subject} ${fault}. Read the log of its agent.`]);
+  if (mayLagMore ? warnings.length === 0 : lagMs >= BEHIND_MS + intervalMs) {
+    const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
+    warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}. ${advice}`]);
+  }
+  if (archive.lostHistory)
+    warnings.push([
+      "clusterEmptied",
+      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
+    ]);
+  // The other histories are not to be moved away before this one is proven.
+  else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
+    warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
+  return warnings;
+}
+
+/**
+ * Returns the note about the gaps of an archive; null if it has none. A gap is no warning: it lasts for the kept period, and no command
+ * closes it, so it would fail `check` for days and hide new problems. While the latest state is affected, the agent reports a fault.
+ */
+export function gapNote(archive: ArchiveStatus): string | null {
+  if (archive.gaps === undefined) return null;
+  const latest = isRestorable(archive) ? "can be restored" : "is not known to be restorable";
+  return `The archive ${archive.name} ${archive.gaps}. Its latest state ${latest}.`;
+}
+
+export function gapNotes(members: readonly MemberStatus[]): readonly string[] {
+  return archivesOf(members).flatMap((archive) => gapNote(archive) ?? []);
+}
+
+/** Returns the state of an archive with its evidence, in one line. */
+export function archiveText(archive: ArchiveStatus): string {
+  const { name, proofAgeMs } = archive;
+  const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
+  return `${lagText(archive)} (${name || "reported by release 0.3"}, ${proof})`;
+}
+
+function lagText(archive: ArchiveStatus): string {
+  const { lagMs, mayLagMore, gaps } = archive;
+  const andGap = gaps === undefined ? "" : ", and with a gap";
+  if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind${andGap}`;
+  if (!isRestorable(archive)) return `not known to be restorable${andGap}`;
+  return gaps === undefined ? "the archive has every write" : "up to date, but with a gap";
+}
+
+/** Returns whether the latest state is known to be restorable, except for the lag. */
+function isRestorable(archive: ArchiveStatus): boolean {
+  return !archive.mayLagMore && archive.fault === "" && !isSilent(archive);
+}
+
+/** Members of release 0.3 report only a lag. */
+function unnamed(lagMs: number): ArchiveStatus {
+  return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
+}
+
+function preferring<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+  return all.some(isBetter) ? all.filter(isBetter) : all;
+}
+
+function secondsText(milliseconds: number): string {
+  return `${Math.floor(milliseconds / 1000)} s`;
+}

@@ -1,0 +1,31 @@
+/** Compares the clocks of the members with each other, and with that of the caller. */
+import { CLOCK_TOLERANCE_MS, isImpossible } from "../engine/kv/history/time-search.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+
+/** Returns texts that follow the name of a member. `callerMs` is the time of day when the statuses arrived; null: unknown. */
+export function clockWarnings(
+  { timeOfDayMs }: ServerStatus,
+  servers: readonly ServerStatus[],
+  callerMs: number | null,
+): readonly string[] {
+  if (timeOfDayMs === undefined) return [];
+  const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
+  // A member that the caller contradicts is reported itself, and is no measure for the others.
+  const credible = times.filter((timeMs) => !differ(timeMs, callerMs ?? timeMs));
+  const [other, otherMs] =
+    callerMs !== null && differ(timeOfDayMs, callerMs)
+      ? ["this machine", callerMs]
+      : ["another member", credible[(credible.length - 1) >> 1] ?? timeOfDayMs];
+  if (!differ(timeOfDayMs, otherMs)) {
+    const hasLostTime = isImpossible(timeOfDayMs, Number.MAX_SAFE_INTEGER);
+    return hasLostTime ? [`has the time ${new Date(timeOfDayMs).toJSON()}. Set its clock.`] : [];
+  }
+  return [
+    `has the time ${new Date(timeOfDayMs).toJSON()}, but ${other} has ${new Date(otherMs).toJSON()}. ` +
+      "Correct the wrong clock: tokens and the times of revisions depend on it.",
+  ];
+}
+
+function differ(aMs: number, bMs: number): boolean {
+  return Math.abs(aMs - bMs) > CLOCK_TOLERANCE_MS;
+}

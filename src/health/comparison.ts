@@ -1,0 +1,97 @@
+/**
+ * Finds out whether all members have the same state (D6). Writes may go on meanwhile.
+ *
+ *   1. Each member makes a linearizable read, and reports its revision.
+ *   2. Each reads again. Now it must have the highest of those revisions.
+ *   3. Each hashes its keys at that revision. A compaction or an election in between starts all over.
+ *   4. Each hashes the rest of its state. That has no history, so they must meet at an entry that none has applied yet.
+ */
+import { askAll } from "../base/ask-all.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { pause, type Clock } from "../base/clock.ts";
+import type { MemberVerdict } from "../net/wire/wire.ts";
+
+/** For so long, a comparison without a result is repeated. */
+const RETRYING_MS = 3000;
+const PAUSE_MS = 100;
+/** How many entries ahead the members try to meet. One of these fits each rate of writes. */
+const LEADS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+
+export interface KeyHash {
+  readonly hash: number;
+  /** Only hashes with the same basis can be compared. */
+  readonly basis: number;
+}
+
+/** Each call has a deadline, and rejects with RaftKvError. */
+export interface MemberCalls {
+  /** Makes a linearizable read at the member, and resolves to its revision after that. */
+  read(id: number): Promise<number>;
+  hash(id: number, revision: number): Promise<KeyHash>;
+  /** Absent while a member is of release 0.3 or earlier. */
+  readonly rest?: {
+    appliedIndex(id: number): Promise<number>;
+    /** The basis is the entry after which the member has hashed, which may be another one. */
+    hash(id: number, index: number): Promise<KeyHash>;
+  };
+}
+
+/** Resolves to a verdict for each member. `clusterProblems` turns them into problems. */
+export async function compareMembers(
+  ids: readonly number[],
+  calls: MemberCalls,
+  clock: Clock,
+  timeoutMs: number = Infinity,
+): Promise<readonly MemberVerdict[]> {
+  for (const endMs = clock.nowMs() + Math.min(RETRYING_MS, timeoutMs); ; await pause(clock, PAUSE_MS)) {
+    const verdicts = await compareOnce(ids, calls);
+    const isDecided =
+      verdicts.every(({ state }) => state === "equal") || verdicts.some(({ state }) => state === "differs");
+    if (isDecided || clock.nowMs() >= endMs) return verdicts.toSorted((a, b) => a.id - b.id);
+  }
+}
+
+async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<readonly MemberVerdict[]> {
+  const verdicts: MemberVerdict[] = [];
+  /** Calls the members that have no verdict yet. */
+  const ask = async <T>(what: string, call: (id: number) => Promise<T>): Promise<ReadonlyMap<number, T>> => {
+    const answers = new Map<number, T>();
+    const undecided = ids.filter((id) => !verdicts.some((each) => each.id === id));
+    for (const { member: id, answer } of await askAll(undecided, call)) {
+      if (answer instanceof RaftKvError)
+        verdicts.push({ id, state: "unknown", why: `${what} failed (${answer.message})` });
+      else answers.set(id, answer);
+    }
+    return answers;
+  };
+  const read = (): Promise<ReadonlyMap<number, number>> => ask("a linearizable read", (id) => calls.read(id));
+  const revision = Math.max(0, ...(await read()).values());
+  for (const [id, own] of await read()) {
+    const why = `it serves revision ${own}, after revision ${revision} was served`;
+    if (own < revision) verdicts.push({ id, state: "differs", why });
+  }
+  const judge = (hashes: ReadonlyMap<number, KeyHash>, what: string, whyUnknown: string): void => {
+    const all = [...hashes.values()];
+    for (const [id, { hash }] of hashes) {
+      if (!haveOneBasis(hashes)) verdicts.push({ id, state: "unknown", why: whyUnknown });
+      else if (2 * all.filter((each) => each.hash === hash).length <= all.length)
+        verdicts.push({ id, state: "differs", why: `${what} have another hash` });
+    }
+  };
+  let hashes = await ask("hashing its keys", (id) => calls.hash(id, revision));
+  judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
+  const { rest } = calls;
+  if (rest !== undefined) {
+    for (const lead of LEADS) {
+      const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
+      hashes = await ask("hashing its state", (id) => rest.hash(id, index));
+      if (haveOneBasis(hashes)) break;
+    }
+    judge(hashes, "its users, leases and other state", "the members did not reach the same entry in time");
+  }
+  return ids.map((id) => verdicts.find((each) => each.id === id) ?? { id, state: "equal", why: "" });
+}
+
+function haveOneBasis(hashes: ReadonlyMap<number, KeyHash>): boolean {
+  return new Set(Array.from(hashes.values(), ({ basis }) => basis)).size <= 1;
+}

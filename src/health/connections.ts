@@ -1,0 +1,45 @@
+/** Why one process cannot connect to a member, and what to do. */
+import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
+import { quotedCommand } from "./command-text.ts";
+import { byId, type Naming } from "./naming.ts";
+
+type PeerFailure = ServerStatus["peerFailures"][number];
+
+/** The others need up to this long to notice that a member is back. */
+const SETTLING_MS = 5000;
+
+/** Returns whether a member without a status may well be running. */
+export function isHiddenByNetwork({ failure, otherServer }: MemberStatus): boolean {
+  if (failure?.cause === "wrongMember") return !otherServer;
+  return failure?.cause === "noAddress" || failure?.cause === "tls";
+}
+
+/** Returns a space and a sentence about a member without a status, or nothing if no attempt to connect has ended yet. */
+export function causeSentence({ failure }: MemberStatus): string {
+  if (!failure) return "";
+  return ` Connecting fails: ${failure.detail}.`;
+}
+
+/** Returns the cause of a failure and its remedy, as the end of a sentence. */
+export function failureText({ cause, detail }: PeerFailure, address: string): string {
+  const lookup = quotedCommand("getent", "hosts", address.replace(/:\d+$/, ""));
+  const remedies: Readonly<Record<string, string>> = {
+    noAddress: `Repair DNS, or add the name to /etc/hosts: ${lookup} must print its address on every machine. In Kubernetes, a name exists only while its pod does.`,
+    wrongMember: "Correct its address or its record in DNS, unless two data directories are swapped.",
+    tls: "Check the certificates, CAs and clocks of both.",
+  };
+  return `${detail}. ${remedies[cause] ?? "Check the network and the firewalls between them."}`;
+}
+
+/** Returns what follows the name of a server, for each running member that it cannot connect to. The next election may need that link. */
+export function linkWarnings(
+  { peerFailures = [] }: ServerStatus,
+  members: readonly MemberStatus[],
+  naming: Naming = byId(members),
+): readonly string[] {
+  return peerFailures.flatMap((failure) => {
+    const other = members.find(({ id }) => id === failure.id);
+    if (other === undefined || (other.server?.uptimeMs ?? 0) < SETTLING_MS) return [];
+    return `cannot connect to ${naming.mention([other.id])} at ${other.address}: ${failureText(failure, other.address)}`;
+  });
+}

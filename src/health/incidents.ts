@@ -1,0 +1,99 @@
+/** What has happened to a member that works now (server/recording/incidents.ts). The texts follow the name of the member. */
+import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+import type { ServerStatus } from "../../proto/raft.ts";
+
+/** Fewer can be a power cut and a reboot. */
+const REPEATED_CRASHES = 3;
+/** A member that has run for so long has recovered. */
+const STABLE_MS = 3_600_000;
+
+const LOSSY_STARTS: Readonly<Record<string, string>> = {
+  replacedCluster:
+    "has replaced its former cluster within the last day, at the request of an operator. Writes of that cluster may be missing.",
+  restored: "has restored a backup within the last day. Writes after that backup are missing.",
+  startedFromCopy:
+    "has started from files that look like a copy within the last day. Any writes after the copy are missing, unless other members had them.",
+};
+
+type Warning = readonly [
+  kind: "crashing" | "restoreUndone" | "otherCluster" | "writesLost" | "writesSetAside",
+  text: string,
+];
+
+export function incidentWarnings(server: ServerStatus, flags: CallFlags): readonly Warning[] {
+  const {
+    ignoresRestore,
+    claimedBy,
+    claimedAt = "",
+    hasRival,
+    setAsideWrites,
+    lostEnds,
+  } = server.vitals ?? {};
+  const warnings: Warning[] = [];
+  if (isCrashing(server))
+    warnings.push([
+      "crashing",
+      `${crashText(server, flags)} This warning ends when it has run for an hour, or with a clean restart.`,
+    ]);
+  if (ignoresRestore)
+    warnings.push([
+      "restoreUndone",
+      "was started with --restore, but has rejoined the running cluster, so nothing was restored. " +
+        `To restore, run ${raftkv(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
+        "start them with --restore. That loses the writes since the backup. To keep the present data, restart it without --restore.",
+    ]);
+  for (const path of lostEnds?.split("\n") ?? [])
+    warnings.push([
+      "writesLost",
+      "has started from a copy whose log lacks synced entries, so acknowledged writes may be missing. Either they were made during the copying, " +
+        "or the log was damaged. If you need them, go back to the original files, or restore a backup. " +
+        `To accept the loss, run ${quotedCommand("rm", "-r", path)} on its machine.`,
+    ]);
+  for (const path of setAsideWrites?.split("\n") ?? [])
+    warnings.push([
+      "writesSetAside",
+      `keeps old files that may have acknowledged writes which the cluster lacks. On its machine, save them with ${saveOldFiles(server, path)}, ` +
+        `or copy that directory if it is damaged. Then discard them with ${quotedCommand("rm", "-r", path)}.`,
+    ]);
+  const relation = hasRival ? "shares a former history with it" : "lists a member at its address";
+  if (claimedBy)
+    warnings.push([
+      "otherCluster",
+      `serves cluster ${server.clusterId}, but the running cluster ${claimedBy} ${relation}, and has other data. ` +
+        `If that cluster is given up, stop its members. Otherwise run ${quotedCommand("raftkv", "check", "--address", claimedAt)} with its credentials.`,
+    ]);
+  return warnings;
+}
+
+export function incidentNotes(server: ServerStatus, flags: CallFlags): readonly string[] {
+  const { crashes = 0, hadRetiredFiles, lossyStart = "" } = server.vitals ?? {};
+  const loss = LOSSY_STARTS[lossyStart];
+  const retired =
+    "was started with files from before a rejoin. It has set them aside, and has the data of the others. If they were put back as a restore, nothing was restored.";
+  return [
+    ...(crashes > 0 && !isCrashing(server) ? [crashText(server, flags)] : []),
+    ...(hadRetiredFiles ? [retired] : []),
+    ...(loss === undefined ? [] : [loss]),
+  ];
+}
+
+/** Each directory gets its own file, so that one command does not overwrite the result of another. */
+function saveOldFiles({ id }: ServerStatus, path: string): string {
+  return quotedCommand(
+    "raftkv",
+    "snapshot",
+    "save",
+    `${path.split("/").at(-1)}-of-${id}.backup`,
+    "--data-dir",
+    path,
+  );
+}
+
+function isCrashing({ vitals, uptimeMs = 0 }: ServerStatus): boolean {
+  return (vitals?.crashes ?? 0) >= REPEATED_CRASHES && uptimeMs < STABLE_MS;
+}
+
+function crashText({ vitals }: ServerStatus, flags: CallFlags): string {
+  const times = vitals?.crashes === 1 ? "once" : `${vitals?.crashes} times`;
+  return `has crashed or failed ${times} within a day. ${raftkv(flags, "events", "--since", "24h")} shows when. Its log or that of the kernel has the cause.`;
+}

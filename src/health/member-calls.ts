@@ -1,0 +1,133 @@
+/** The calls of comparison.ts. Members of earlier releases answer them, too. */
+import { RaftKvError } from "../base/errors.ts";
+import { MessageCursor } from "../base/protobuf/message-cursor.ts";
+import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
+import type { Clock } from "../base/clock.ts";
+import type { Dialer } from "../net/dialer.ts";
+import { frameMessage } from "../net/grpc/message.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
+import { callUnary } from "../net/grpc/server/unary-call.ts";
+import { RpcClient } from "../net/rpc-client.ts";
+import { encodeFields, fieldsIn, type Etcd } from "../net/wire/etcd-codec.ts";
+import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";
+import { defined } from "../base/assert.ts";
+import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
+import { RPC } from "../net/methods.ts";
+
+/** Makes HashKV hash the index, which reads no value and does not depend on compactions. */
+export const INDEX_HASH_HEADER = "raftkv-index-hash";
+/** Makes HashKV hash all but the keys. The revisions of the request and the response are then indexes of the log. */
+export const STATE_HASH_HEADER = "raftkv-state-hash";
+
+const READ_MS = 3000;
+const HASH_MS = 100_000;
+/** No comparison takes longer. */
+export const COMPARISON_MS = 120_000;
+
+interface Client {
+  readonly rpc: RpcClient<"KeyValueStore">;
+  /** Shortens a timeout to what is left for the comparison. */
+  readonly within: (timeoutMs: number) => number;
+}
+
+export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
+
+/** Returns whether the member has the call CompareMembers, and knows INDEX_HASH_HEADER. */
+export function canCompare({ server }: ComparedMember): boolean {
+  return (server?.supportedVersion ?? 0) >= LINEAGE_VERSION;
+}
+
+/** Compares the members that have reported their status. `dialer` needs the rights of root. */
+export async function compareAt(
+  members: readonly ComparedMember[],
+  dialer: Dialer,
+  clock: Clock,
+  timeoutMs: number = COMPARISON_MS,
+): Promise<readonly MemberVerdict[]> {
+  const running = members.filter(({ server }) => server !== null);
+  const clients = new Map(
+    running.map(({ id, address }) => [id, new RpcClient("KeyValueStore", address, dialer)]),
+  );
+  const endMs = clock.nowMs() + timeoutMs;
+  const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
+  const at = (id: number): Client => ({ rpc: defined(clients.get(id), "a member has a client"), within });
+  const rest: MemberCalls["rest"] = {
+    appliedIndex: async (id) => Number((await status(at(id))).raftAppliedIndex),
+    hash: (id, index) => stateHash(at(id), index),
+  };
+  const usesIndex = running.every(canCompare);
+  // The hash of a state is defined from cluster version 2 on.
+  const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
+  try {
+    return await compareMembers(
+      [...clients.keys()],
+      {
+        read: (id) => read(at(id)),
+        hash: (id, revision) => hash(at(id), revision, usesIndex),
+        ...(hasRest && { rest }),
+      },
+      clock,
+      timeoutMs,
+    );
+  } finally {
+    for (const client of clients.values()) client.close();
+  }
+}
+
+async function read(client: Client): Promise<number> {
+  // Unlike etcd's Range, it is also for learners.
+  const { code, error } = await client.rpc.call(
+    "Get",
+    { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
+    client.within(READ_MS),
+  );
+  // A standby refuses the read, but only after the member has caught up with its leader.
+  if (code !== "OK" && code !== "FAILED_PRECONDITION") throw new RaftKvError("unavailable", error);
+  return Number((await status(client)).header?.revision ?? 0);
+}
+
+async function hash(client: Client, revision: number, usesIndex: boolean): Promise<KeyHash> {
+  const request = encodeFields("HashKVRequest", { revision });
+  const answer = await maintenance(
+    client,
+    "HashKV",
+    request,
+    HASH_MS,
+    usesIndex ? [[INDEX_HASH_HEADER, "1"]] : [],
+  );
+  const fields = fieldsIn("HashKVResponse")(answer);
+  return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
+}
+
+async function stateHash(client: Client, index: number): Promise<KeyHash> {
+  const request = encodeFields("HashKVRequest", { revision: index });
+  const answer = await maintenance(client, "HashKV", request, HASH_MS, [[STATE_HASH_HEADER, "1"]]);
+  const fields = fieldsIn("HashKVResponse")(answer);
+  return { hash: fields.hash, basis: Number(fields.hash_revision) };
+}
+
+function status(client: Client): Promise<Etcd["StatusResponse"]> {
+  return maintenance(client, "Status", Buffer.alloc(0), READ_MS).then(fieldsIn("StatusResponse"));
+}
+
+function maintenance(
+  { rpc: { grpc, address }, within }: Client,
+  method: keyof typeof RPC.Maintenance,
+  request: Buffer,
+  timeoutMs: number,
+  metadata: Metadata = [],
+): Promise<MessageCursor> {
+  const { path } = RPC.Maintenance[method];
+  return new Promise((resolve, reject) => {
+    callUnary(
+      grpc,
+      path,
+      frameMessage(request),
+      { timeoutMs: within(timeoutMs), metadata },
+      (answer, { error }) => {
+        if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
+        else resolve(new MessageCursor(Buffer.from(answer)));
+      },
+    );
+  });
+}

@@ -1,0 +1,45 @@
+/** How sentences name a member. */
+import type { MemberStatus } from "../net/wire/wire.ts";
+
+export type NamedMember = Pick<MemberStatus, "id" | "name">;
+
+/** Returns what the dashboard calls a member: its name, with its id only if the name does not identify it. */
+export function memberName(members: readonly NamedMember[], id: number): string {
+  const name = members.find((member) => member.id === id)?.name;
+  if (!name) return `member ${id}`;
+  return members.some((other) => other.id !== id && other.name === name) ? `${name} (id ${id})` : name;
+}
+
+export interface Naming {
+  /** Names the member with which a sentence begins. */
+  subject(id: number): string;
+  /** Names the member on which the operator is to act. */
+  target(id: number): string;
+  /** Names members that a sentence only mentions. */
+  mention(ids: readonly number[], separator?: string): string;
+}
+
+/** Names members for commands and probes, such as "Server 1 (m2)". */
+export function byId(members: readonly NamedMember[]): Naming {
+  return {
+    subject: (id) => `Server ${id}${nameSuffix(members, id)}`,
+    target: (id) => `server ${id}${nameSuffix(members, id)}`,
+    mention: (ids, separator = ", ") => `server ${ids.join(separator)}`,
+  };
+}
+
+/** Names members for the dashboard, such as "m2". */
+export function byName(members: readonly NamedMember[]): Naming {
+  const nameOf = (id: number): string => memberName(members, id);
+  return {
+    subject: nameOf,
+    target: nameOf,
+    mention: (ids, separator = ", ") => ids.map(nameOf).join(separator),
+  };
+}
+
+/** Returns what follows "Server 2". A default name would only repeat that. */
+export function nameSuffix(members: readonly NamedMember[], id: number): string {
+  const name = members.find((member) => member.id === id)?.name;
+  return name && name !== `server-${id}` ? ` (${name})` : "";
+}

@@ -1,0 +1,399 @@
+/**
+ * What is wrong with a cluster, in plain words. `raftkv check`, `raftkv status`, the dashboard and the probes of members and frontends
+ * all take their verdict from here. It runs in the browser, too.
+ */
+import { leaderOf } from "../net/wire/leader-of.ts";
+import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
+import { clockWarnings } from "./clocks.ts";
+import { linkWarnings } from "./connections.ts";
+import { vitalWarnings } from "./vital-warnings.ts";
+import { archivesOf, archiveWarnings, gapNotes } from "./archives.ts";
+import { standbyNotes, standbyProblems } from "./standby.ts";
+import {
+  absenceText,
+  canVote,
+  discardAdvice,
+  latestOf,
+  majorityAdvice,
+  spareVoters,
+  type Situation,
+} from "./advice.ts";
+import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./command-text.ts";
+import { incidentNotes, incidentWarnings } from "./incidents.ts";
+import { byId, type Naming } from "./naming.ts";
+
+/** The most severe first. An error means that writes fail, at one server or at all. */
+const KINDS = {
+  noMajority: { severity: "error", title: "No majority" },
+  corrupt: { severity: "error", title: "Alarm CORRUPT" },
+  noSpace: { severity: "error", title: "Alarm NOSPACE" },
+  diskHangs: { severity: "error", title: "Disk hangs" },
+  diskFull: { severity: "error", title: "Disk full" },
+  diskShort: { severity: "error", title: "Disk full" },
+  commitHangs: { severity: "error", title: "Writes hang" },
+  indexFull: { severity: "error", title: "Memory full" },
+  noLeader: { severity: "error", title: "No leader" },
+  certificateExpired: { severity: "error", title: "Certificate expired" },
+  standby: { severity: "error", title: "Standby" },
+  sourceFenced: { severity: "error", title: "Takeover unfinished" },
+  sourceRuns: { severity: "error", title: "Former source runs" },
+  standbyDiffers: { severity: "warning", title: "Standby differs" },
+  standbyBehind: { severity: "warning", title: "Standby behind" },
+  standbyUnproven: { severity: "warning", title: "Standby unproven" },
+  standbyUsers: { severity: "warning", title: "Standby lacks users" },
+  clusterEmptied: { severity: "warning", title: "Data missing" },
+  writesLost: { severity: "warning", title: "Data missing" },
+  writesSetAside: { severity: "warning", title: "Writes set aside" },
+  otherCluster: { severity: "warning", title: "Two clusters" },
+  restoreUndone: { severity: "warning", title: "Not restored" },
+  otherHistory: { severity: "warning", title: "Disks rolled back" },
+  keysDiffer: { severity: "warning", title: "Members differ" },
+  diverged: { severity: "warning", title: "Alarm CORRUPT" },
+  damagedValues: { severity: "warning", title: "Damaged values" },
+  limitRefuses: { severity: "warning", title: "Limit refuses writes" },
+  diskFailing: { severity: "warning", title: "Disk failing" },
+  diskLow: { severity: "warning", title: "Disk almost full" },
+  quotaLow: { severity: "warning", title: "Quota almost reached" },
+  indexLow: { severity: "warning", title: "Memory almost full" },
+  memoryLow: { severity: "warning", title: "Memory almost full" },
+  descriptorsLow: { severity: "warning", title: "Many connections" },
+  backupFailing: { severity: "warning", title: "Backup failing" },
+  backupSilent: { severity: "warning", title: "No backup agent" },
+  backupBehind: { severity: "warning", title: "Backup behind" },
+  unreachable: { severity: "warning", title: "Degraded" },
+  cutOff: { severity: "warning", title: "Degraded" },
+  catchingUp: { severity: "warning", title: "Degraded" },
+  behind: { severity: "warning", title: "Degraded" },
+  crashing: { severity: "warning", title: "Crashes" },
+  clockWrong: { severity: "warning", title: "Wrong clock" },
+  notCompared: { severity: "warning", title: "Not compared" },
+  diskSlow: { severity: "warning", title: "Slow disk" },
+  certificateExpires: { severity: "warning", title: "Certificate expires" },
+  repaired: { severity: "warning", title: "Damage repaired" },
+  backupAmbiguous: { severity: "warning", title: "Restore needs a choice" },
+  mixedVersions: { severity: "warning", title: "Mixed versions" },
+} as const;
+
+export type ProblemKind = keyof typeof KINDS;
+
+export interface Problem {
+  readonly kind: ProblemKind;
+  readonly severity: "error" | "warning";
+  /** The state of a cluster whose most severe problem this is. */
+  readonly title: string;
+  /** null: it is a problem of the whole cluster. */
+  readonly serverId: number | null;
+  /** What is wrong, and what to do. */
+  readonly text: string;
+}
+
+/** The part of a server's status that tells its problems. Servers of earlier releases report no alarms. */
+export type ServerHealth = Pick<
+  ServerStatus,
+  | "id"
+  | "leaderId"
+  | "diskFull"
+  | "diskShort"
+  | "stall"
+  | "abstains"
+  | "alarms"
+  | "diverged"
+  | "forked"
+  | "indexFull"
+  | "repairs"
+  | "diskFailing"
+  | "damagedValues"
+  | "standby"
+  | "takenOver"
+>;
+
+/** Deleting keys helps against these. The most severe one says how. */
+const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
+  "noSpace",
+  "diskFull",
+  "diskShort",
+  "indexFull",
+  "quotaLow",
+  "indexLow",
+]);
+
+/** The members report at different moments, so under load they differ by fewer entries than this. */
+const BEHIND_ENTRIES = 10_000;
+
+export const NO_LEADER: Problem = problem(
+  "noLeader",
+  null,
+  "There is no leader, so writes wait for an election.",
+);
+
+/** Returns the problems that a client of this one server meets. */
+export function serverProblems(server: ServerHealth): readonly Problem[] {
+  const naming = byId([]);
+  const leader = server.leaderId === undefined ? [NO_LEADER] : [];
+  return sorted([
+    ...leader,
+    ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
+    ...alarmProblems(server, naming, { members: [], flags: NO_FLAGS }),
+    ...historyProblems(server, naming),
+    ...ownProblems(server, naming),
+  ]);
+}
+
+/** Returns all problems of a cluster, the most severe first. It is healthy if there are none. `callerMs`: see clockWarnings. */
+export function clusterProblems(
+  members: readonly MemberStatus[],
+  callerMs: number | null = null,
+  /** Of `compareMembers`, if it has run. */
+  verdicts?: readonly MemberVerdict[],
+  flags: CallFlags = NO_FLAGS,
+  naming: Naming = byId(members),
+): readonly Problem[] {
+  const leaderId = leaderOf({ members });
+  const servers = members.flatMap(({ server }) => server ?? []);
+  // A server that is behind may still have an alarm that has ended.
+  const latest = latestOf(members);
+  const situation = { members, flags };
+  const memberProblems = (member: MemberStatus): readonly Problem[] => {
+    const { id, address, server } = member;
+    if (server === null) {
+      // Such a member refuses to start, and the problem of its alarm has the advice.
+      const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
+      const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
+      return [problem("unreachable", id, `${naming.subject(id)} ${text}`)];
+    }
+    const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
+    const cutOff = `${naming.subject(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
+    const isBehind = lag >= BEHIND_ENTRIES && !isCutOff && !server.abstains;
+    const behind = `${naming.subject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
+    return [
+      ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
+      ...linkWarnings(server, members, naming).map((text) =>
+        problem("cutOff", id, `${naming.subject(id)} ${text}`),
+      ),
+      ...(isBehind ? [problem("behind", id, behind)] : []),
+      ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`)),
+      ...incidentWarnings(server, flags).map(([kind, text]) =>
+        problem(kind, id, `${naming.subject(id)} ${text}`),
+      ),
+      ...clockWarnings(server, servers, callerMs).map((text) =>
+        problem("clockWrong", id, `${naming.subject(id)} ${text}`),
+      ),
+      ...ownProblems(server, naming),
+      ...(leaderId === null || leaderId === id ? historyProblems(server, naming) : []),
+      ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, naming)),
+    ];
+  };
+  const standby = latest?.standby ?? latest?.takenOver;
+  const problems = sorted([
+    ...(leaderId === null ? [withoutLeader(situation, naming)] : []),
+    ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
+    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
+    ...archivesOf(members)
+      .flatMap((archive) => archiveWarnings(archive, flags))
+      .map(([kind, text]) => problem(kind, null, text)),
+    ...(standby ? standbyProblems(standby, flags) : []).map(({ kind, text }) => problem(kind, null, text)),
+    ...versionProblems(servers, naming),
+    ...members.flatMap(memberProblems),
+  ]);
+  const first = problems.find(({ kind }) => NEED_SPACE.has(kind));
+  if (first === undefined) return problems;
+  const text = `${first.text} ${spaceAdvice(flags, latest?.vitals?.revision)}`;
+  return problems.with(problems.indexOf(first), { ...first, text });
+}
+
+function limitProblem(flags: CallFlags): Problem {
+  const text = `The quota of a limit has refused writes within the last minute. ${raftkv(flags, "limit", "list")} shows which. Delete keys under its prefix, or raise that limit.`;
+  return problem("limitRefuses", null, text);
+}
+
+/** Returns what an operator should know, but need not act on. For example, a rate is set to delay calls, and may do so all day. */
+export function clusterNotes(
+  members: readonly MemberStatus[],
+  flags: CallFlags = NO_FLAGS,
+  naming: Naming = byId(members),
+): readonly string[] {
+  const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
+  const delays = `The rate of a limit has delayed calls within the last minute. ${raftkv(flags, "limit", "list")} shows which, and ${raftkv(flags, "top")} shows the clients. If they need more, raise that limit.`;
+  const incidents = members.flatMap(({ id, server }) =>
+    server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.subject(id)} ${text}`),
+  );
+  return [...standbyNotes(members), ...gapNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
+}
+
+/** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
+export function backupLagOf(members: readonly MemberStatus[]): number | null {
+  const lags = archivesOf(members).map(({ lagMs }) => lagMs);
+  return lags.length === 0 ? null : Math.max(...lags);
+}
+
+function versionProblems(servers: readonly ServerStatus[], naming: Naming): readonly Problem[] {
+  const releases = Map.groupBy(
+    servers,
+    ({ version, supportedVersion }) => `${version} (up to cluster version ${supportedVersion || 1})`,
+  );
+  if (releases.size < 2) return [];
+  const each = Array.from(
+    releases,
+    ([release, all]) => `${release} at ${naming.mention(all.map(({ id }) => id))}`,
+  );
+  return [
+    problem(
+      "mixedVersions",
+      null,
+      `The members run different releases: ${each.join("; ")}. Finish the upgrade.`,
+    ),
+  ];
+}
+
+/** Returns whether one of the problems makes calls wait without end, or is that of a standby. Only then is a member NOT_SERVING in gRPC's health service. */
+export function turnsClientsAway(problems: readonly Problem[]): boolean {
+  return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
+}
+
+function withoutLeader(situation: Situation, naming: Naming): Problem {
+  const spare = spareVoters(situation.members);
+  if (spare >= 0) return NO_LEADER;
+  const slow = situation.members.find((member) => maySlowlyLead(member, situation));
+  if (slow !== undefined) {
+    const text = `No leader has answered in time, but a voter still follows ${naming.mention([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
+    return problem("noLeader", null, text);
+  }
+  const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
+  return problem(
+    "noMajority",
+    null,
+    `There is no majority. Writes need ${missing}. ${majorityAdvice(situation, naming)}`,
+  );
+}
+
+/** A leader without a majority steps down (E8), and a voter soon gives up a leader that it does not hear. */
+function maySlowlyLead(
+  { id, server, failure, waitsFor, otherServer }: MemberStatus,
+  { members }: Situation,
+): boolean {
+  if (server !== null || waitsFor || otherServer || (failure && failure.cause !== "silent")) return false;
+  return members.some((each) => canVote(each) && each.server?.leaderId === id);
+}
+
+/** What one address of a command has answered. */
+export interface ServedCluster extends Pick<ClusterStatus, "clusterId" | "members"> {
+  readonly address: string;
+}
+
+/** Returns the problem that two addresses serve different clusters. `flags` reach the stranger. */
+export function strangerProblem(main: ServedCluster, stranger: ServedCluster, flags: CallFlags): Problem {
+  const serves = ({ address, clusterId, members }: ServedCluster): string =>
+    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${latestOf(members)?.keys ?? "unknown"})`;
+  const save = raftkv(flags, "snapshot", "save", `${stranger.clusterId}.backup`);
+  return problem(
+    "otherCluster",
+    null,
+    `${serves(stranger)}, but ${serves(main)}, so clients of both see different data. Only the latter is checked. ` +
+      `Correct the addresses, or run ${save} and stop the former: its writes are not in the other cluster.`,
+  );
+}
+
+function alarmProblems(
+  { alarms = [], diverged = [], forked = [], standby }: ServerHealth,
+  naming: Naming,
+  situation: Situation,
+): readonly Problem[] {
+  const disarm = etcdctl(situation.flags, "alarm", "disarm");
+  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
+  const noSpace = standby
+    ? 'The alarm NOSPACE stops the standby. Raise its quota, or delete keys at the source and run "raftkv follow run --reload". The agent then ends the alarm.'
+    : `The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run ${disarm}.`;
+  return [
+    ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, corrupt)] : []),
+    ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, noSpace)] : []),
+    ...diverged
+      .filter(({ id }) => !forked.some((each) => each.id === id))
+      .map(({ id }) =>
+        problem(
+          "diverged",
+          id,
+          `${naming.subject(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardAdvice(situation, id)}`,
+        ),
+      ),
+  ];
+}
+
+const ROLLED_BACK =
+  'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see its log, and "Disks that were rolled back" in the manual.';
+
+function historyProblems({ id: own, forked = [] }: ServerHealth, naming: Naming): readonly Problem[] {
+  return forked.map(({ id }) =>
+    problem(
+      "otherHistory",
+      id,
+      `${naming.subject(id)} has another history than ${naming.mention([own])}. ${ROLLED_BACK}`,
+    ),
+  );
+}
+
+function verdictProblems(id: number, verdicts: readonly MemberVerdict[], naming: Naming): readonly Problem[] {
+  const { state, why = "it did not respond" } = verdicts.find((each) => each.id === id) ?? {};
+  if (state === "equal") return [];
+  const differs = `${naming.subject(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
+  const unknown = `${naming.subject(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
+  return [state === "differs" ? problem("keysDiffer", id, differs) : problem("notCompared", id, unknown)];
+}
+
+function ownProblems(
+  {
+    id,
+    diskFull,
+    diskShort,
+    stall,
+    indexFull,
+    abstains,
+    repairs,
+    diskFailing,
+    damagedValues = 0,
+  }: ServerHealth,
+  naming: Naming,
+): readonly Problem[] {
+  const all: readonly (readonly [boolean, ProblemKind, string])[] = [
+    [stall === "disk", "diskHangs", "waits for a write to its disk, which hangs. Check the disk."],
+    [
+      stall === "commit",
+      "commitHangs",
+      "leads, but no majority saves its writes. Check the disks of the others.",
+    ],
+    [
+      diskFull,
+      "diskFull",
+      "has a full disk, and saves no writes. It continues when you free disk space. If the data does not fit, enlarge its disk, or delete keys and compact.",
+    ],
+    [
+      diskShort === true && !diskFull,
+      "diskShort",
+      "has a full disk, except for its reserve. Puts need a majority with room. Delete keys and compact, or free disk space.",
+    ],
+    [indexFull === true, "indexFull", "has no memory for new keys. Delete keys and compact, or add memory."],
+    [
+      diskFailing === true,
+      "diskFailing",
+      `has repaired damage in its files ${repairs} times. Replace its disk.`,
+    ],
+    [
+      damagedValues > 0,
+      "damagedValues",
+      `has damaged values without a copy so far: ${damagedValues}. Its log names the keys, and says whether another member may have them.`,
+    ],
+    [abstains, "catchingUp", "is catching up, and does not vote until then."],
+  ];
+  return all
+    .filter(([applies]) => applies)
+    .map(([, kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`));
+}
+
+export function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {
+  return { kind, ...KINDS[kind], serverId, text };
+}
+
+function sorted(problems: readonly Problem[]): readonly Problem[] {
+  const order = Object.keys(KINDS);
+  return problems.toSorted((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+}

@@ -1,0 +1,114 @@
+/** What the notes of a standby mean for its operator. */
+import { formatSize } from "../base/config/amounts.ts";
+import type { MemberStatus, SourceCost, StandbyState } from "../net/wire/wire.ts";
+import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
+import { phaseOf } from "./standby-phase.ts";
+
+/** Above the time that an agent needs to get over an election, or to step in for another one. */
+const MAX_LAG_MS = 5000;
+/** An agent measures the lag every second. After this time without a measurement, the source may have any writes. */
+const MEASURED_MS = 2000;
+
+/** An agent of release 0.4 saves no reason. */
+const UNKNOWN_HOLD =
+  'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
+
+export interface StandbyProblem {
+  readonly kind: "standbyBehind" | "standbyDiffers" | "standbyUnproven" | "standbyUsers" | "sourceFenced";
+  readonly text: string;
+}
+
+/** Returns how old the writes may be that the standby lacks; null before its first snapshot. */
+export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
+  if (notes === null || loads === 0) return null;
+  const ageMs = Math.abs(timeMs - notes.currentMs);
+  return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
+}
+
+/** Returns why the standby is held, with the commands that end that; null if it is not held. */
+export function holdReasonOf(state: StandbyState): string | null {
+  const { name, reason } = phaseOf(state);
+  return name === "held" ? reason || UNKNOWN_HOLD : null;
+}
+
+export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
+  return `calls ${calls}, data ${formatSize(bytes)}, snapshots ${snapshots}, log entries ${logEntries}`;
+}
+
+export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
+  const { notes, timeMs, isOpen } = state;
+  if (isOpen) return state.awaitedRole ? [uncheckedUsers(state.awaitedRole, flags)] : [];
+  const problems: StandbyProblem[] = [];
+  const lagMs = lagMsOf(state);
+  const heldBecause = holdReasonOf(state);
+  if (heldBecause !== null) {
+    problems.push({ kind: "standbyBehind", text: `The standby is held: ${heldBecause}.` });
+  } else if (lagMs === null || lagMs > MAX_LAG_MS || notes?.isLoading) {
+    const what =
+      lagMs === null ? "has no data yet" : `may lack the writes of the last ${Math.ceil(lagMs / 1000)} s`;
+    problems.push({ kind: "standbyBehind", text: `The standby ${what}: ${causeOfLag(state)}.` });
+  }
+  if (notes === null) return problems;
+  if (notes.differentRevision > 0) {
+    const what = `The standby differs from its source at revision ${notes.differentRevision}`;
+    problems.push({ kind: "standbyDiffers", text: `${what}: see the log of "raftkv follow run".` });
+  } else if (problems.length === 0 && (notes.equalMs === 0 || timeMs > notes.compareByMs)) {
+    const when = notes.equalMs === 0 ? "yet" : `since ${new Date(notes.equalMs).toISOString()}`;
+    problems.push({
+      kind: "standbyUnproven",
+      text: `The standby has not been proven equal to its source ${when}.`,
+    });
+  }
+  if (notes.hasFrozenUsers) {
+    const what =
+      "The standby's users and roles are frozen, so only root can read keys: those of the source have changed behind a fence that checks no rights";
+    problems.push({
+      kind: "standbyUsers",
+      text: `${what}. Check them at the source, and copy them with "raftkv follow run --reload".`,
+    });
+  } else if (notes.awaitsUsers) {
+    const text =
+      "The standby may lack a change of users or roles, so with authentication only root can read keys. The change comes with the next snapshot, which waits to spare the source.";
+    problems.push({ kind: "standbyUsers", text });
+  }
+  if (notes.isTakingOver) {
+    const takeover = raftkv(flags, "follow", "takeover", notes.source.join());
+    const advice = `finish it with ${takeover} and the credentials of the source, or add --abort`;
+    problems.push({
+      kind: "sourceFenced",
+      text: `A takeover has begun, so neither cluster may take writes: ${advice}.`,
+    });
+  }
+  return problems;
+}
+
+function uncheckedUsers(role: string, flags: CallFlags): StandbyProblem {
+  const what =
+    "This cluster may lack the last changes of users and roles at its lost source, so revoked rights may count again";
+  const advice = `Check its users, roles and passwords. Then end this warning with ${raftkv(flags, "role", "add", role)}`;
+  return { kind: "standbyUsers", text: `${what}. ${advice}.` };
+}
+
+/** Returns one note if the cluster is a standby. */
+export function standbyNotes(members: readonly MemberStatus[]): readonly string[] {
+  const [latest] = members
+    .flatMap(({ server }) => server ?? [])
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  if (!latest?.standby?.notes) return [];
+  const { source, equalMs, cost } = latest.standby.notes;
+  const lagMs = lagMsOf(latest.standby);
+  const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
+  const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
+  const phase = ` Its phase is "${phaseOf(latest.standby).name}".`;
+  const asked = cost ? ` Asked of the source: ${costText(cost)}.` : "";
+  return [
+    `This cluster is a standby of ${source.join(", ")}, and takes no writes.${phase}${lag}${proof}${asked}`,
+  ];
+}
+
+function causeOfLag({ notes, timeMs }: StandbyState): string {
+  if (notes?.fault) return notes.fault;
+  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - MEASURED_MS)
+    return '"raftkv follow run" does not report';
+  return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
+}

@@ -1,0 +1,86 @@
+/** Decides whether a member can be stopped now. */
+import { majority } from "../engine/raft/quorum.ts";
+import { leaderOf } from "../net/wire/leader-of.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
+import { clusterProblems, type ProblemKind } from "./problems.ts";
+import { byId } from "./naming.ts";
+import { NO_FLAGS, type CallFlags } from "./command-text.ts";
+
+export interface StopVerdict {
+  readonly canStop: boolean;
+  /** Sentences that say why, and what to do. */
+  readonly reasons: readonly string[];
+}
+
+/** With one of these problems, a voter cannot be relied on to save the next write. */
+const UNRELIABLE: ReadonlySet<ProblemKind> = new Set([
+  "unreachable",
+  "cutOff",
+  "catchingUp",
+  "behind",
+  "diskHangs",
+  "diskFull",
+  "diskShort",
+  "diverged",
+  "otherHistory",
+  "certificateExpired",
+]);
+
+/** Returns the highest index that a member knows to be committed. */
+export function committedIndexOf(members: readonly MemberStatus[]): number {
+  return Math.max(0, ...members.map(({ server }) => server?.commitIndex ?? 0));
+}
+
+/**
+ * `committedIndex` is from an earlier status than `members`: under load, every follower lacks the latest entries. A voter has caught
+ * up if its log reaches that index.
+ */
+export function stopVerdict(
+  members: readonly MemberStatus[],
+  id: number,
+  committedIndex: number,
+  flags: CallFlags = NO_FLAGS,
+): StopVerdict {
+  const named = byId(members).subject;
+  const member = members.find((each) => each.id === id);
+  const others = members.filter((each) => each.id !== id);
+  const problems = clusterProblems(members, null, undefined, flags);
+  const objections = others
+    .filter(({ server }) => (server?.damagedValues ?? 0) > 0)
+    .map(
+      (each) =>
+        `${named(each.id)} has damaged values, and this member may have the only copy. Wait for their repair.`,
+    );
+  if (problems.some(({ kind }) => kind === "corrupt"))
+    objections.push("The alarm CORRUPT is active, and this member may have the only correct data.");
+  if (member?.voter === false) return verdict(objections, ["It is a learner, so no majority depends on it."]);
+
+  const voters = others.filter(({ voter }) => voter);
+  const needed = majority(voters.length + 1);
+  if (voters.length < needed) {
+    const why = voters.length === 0 ? "It is the only voter" : "A cluster of two voters needs both";
+    return verdict(
+      [`${why}, so the cluster would stop with it. Only three or more voters survive a stop.`, ...objections],
+      [],
+    );
+  }
+  const faults = voters.flatMap(({ id: other, server }) => {
+    const problem = problems.find(({ kind, serverId }) => serverId === other && UNRELIABLE.has(kind));
+    const lacking = committedIndex - (server?.lastLogIndex ?? 0);
+    if (problem !== undefined) return [problem.text];
+    return lacking > 0
+      ? [`${named(other)} lacks ${lacking} of the committed entries. Wait until it has caught up.`]
+      : [];
+  });
+  const ready = voters.length - faults.length;
+  const count = `A majority needs ${needed} voters, and ${ready} of the other ${voters.length} ${ready === 1 ? "is" : "are"} ready.`;
+  const leaderId = leaderOf({ members });
+  if (ready < needed) objections.push(count, ...faults);
+  else if (leaderId === null) objections.push("There is no leader. Wait for the election.");
+  const leads = leaderId === id ? ["It leads, and transfers its leadership when it gets SIGTERM."] : [];
+  return verdict(objections, [count, ...leads]);
+}
+
+function verdict(objections: readonly string[], assurances: readonly string[]): StopVerdict {
+  return { canStop: objections.length === 0, reasons: objections.length === 0 ? assurances : objections };
+}

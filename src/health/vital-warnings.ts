@@ -1,0 +1,103 @@
+/** The problems that a member's vitals announce, before any call fails. */
+import { LOW_DISK_BYTES } from "../engine/node/upkeep/disk-policy.ts";
+import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
+import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
+
+type Kind =
+  | "certificateExpired"
+  | "certificateExpires"
+  | "diskLow"
+  | "diskSlow"
+  | "quotaLow"
+  | "indexLow"
+  | "memoryLow"
+  | "descriptorsLow"
+  | "repaired";
+
+/** The text follows the name of the member. */
+type Warning = readonly [kind: Kind, text: string];
+
+/** The share of a limit from which it needs attention. The alert rules use the same. */
+const NEAR = 0.9;
+/** A healthy index can stay at 90 % of its limit, where the history is compacted to make room. */
+const INDEX_NEAR = 0.95;
+
+/** Members of earlier releases report only their free disk space. */
+export function vitalWarnings(server: ServerStatus): readonly Warning[] {
+  const { vitals } = server;
+  if (!vitals) return diskWarnings(server);
+  return [...diskWarnings(server), ...limitWarnings(server, vitals), ...certificateWarnings(vitals)];
+}
+
+function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: ServerStatus): readonly Warning[] {
+  const warnings: Warning[] = [];
+  const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
+  const storeBytes = vitals?.storeBytes ?? 0;
+  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= NEAR * (storeBytes + freeBytes);
+  if (isLow && !diskFull && !diskShort) {
+    const mebibytes = Math.max(LOW_DISK_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
+    warnings.push([
+      "diskLow",
+      `has less than ${mebibytes} MiB of free disk space. Free some before writes stop.`,
+    ]);
+  }
+  if (vitals?.slowSyncMs !== undefined) {
+    warnings.push([
+      "diskSlow",
+      `has a slow disk: its last fsyncs took up to ${vitals.slowSyncMs} ms. Stop other work on that disk, or use a faster one.`,
+    ]);
+  }
+  if (vitals?.hasRecentRepair && !diskFailing)
+    warnings.push([
+      "repaired",
+      "has repaired damage in its files within the last day. Read its log, and check its disk.",
+    ]);
+  return warnings;
+}
+
+function limitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals): readonly Warning[] {
+  return [
+    ...near(
+      "quotaLow",
+      vitals.storeBytes,
+      alarms.includes("NOSPACE") ? Infinity : (vitals.quotaBytes ?? Infinity),
+      "its quota. Delete keys and compact, or raise the quota.",
+    ),
+    ...near(
+      "indexLow",
+      vitals.indexBytes,
+      indexFull ? Infinity : vitals.indexLimitBytes,
+      "the memory for its keys. Delete keys and compact, or add memory.",
+    ),
+    ...near(
+      "memoryLow",
+      vitals.memoryBytes,
+      vitals.memoryLimitBytes,
+      "its memory. Add memory, or reduce the load.",
+    ),
+    ...near(
+      "descriptorsLow",
+      vitals.connections,
+      vitals.connectionsLimit,
+      `its ${vitals.connectionsLimit} connections. Find the client that opens them, or raise the limit of open files (ulimit -n).`,
+    ),
+  ];
+}
+
+function near(kind: Kind, used: number, limit: number, text: string): readonly Warning[] {
+  const share = kind === "indexLow" ? INDEX_NEAR : NEAR;
+  return used >= share * limit ? [[kind, `uses ${Math.floor((100 * used) / limit)} % of ${text}`]] : [];
+}
+
+export function certificateWarnings({
+  certificateFile,
+  certificateSecondsLeft = Infinity,
+}: Pick<Vitals, "certificateFile" | "certificateSecondsLeft">): readonly Warning[] {
+  if (certificateSecondsLeft >= CERTIFICATE_WARNING_SECONDS) return [];
+  const advice = `Replace ${certificateFile}; that needs no restart.`;
+  if (certificateSecondsLeft < 0)
+    return [["certificateExpired", `has an expired certificate, so new connections fail. ${advice}`]];
+  const days = Math.round(certificateSecondsLeft / 86_400);
+  const when = days < 2 ? "within two days" : `in ${days} days`;
+  return [["certificateExpires", `has a certificate that expires ${when}. ${advice}`]];
+}

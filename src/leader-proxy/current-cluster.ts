@@ -1,0 +1,110 @@
+import type { Authenticator } from "../auth/identity.ts";
+import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
+import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { WireCode } from "../net/wire/wire.ts";
+import { NO_LEADER, serverProblems, type Problem } from "../health/problems.ts";
+import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-connection.ts";
+import { failedReply, type FrontendReply } from "./frontend-reply.ts";
+
+const STATUS_TIMEOUT_MS = 500;
+/** Well below the 1 s that a liveness probe of Kubernetes waits. */
+const URGENT_MS = 300;
+
+/** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
+export class CurrentCluster {
+  /** Of the process that routes the calls. */
+  readonly authenticator: Authenticator;
+  readonly #options: Omit<ClusterConnectionOptions, "cluster" | "dialer">;
+  /** Whether a cluster is being started or searched for. */
+  #isChanging = true;
+  #connection: ClusterConnection | null = null;
+  readonly #waiters = new Set<() => void>();
+
+  constructor(
+    authenticator: Authenticator,
+    options: Omit<ClusterConnectionOptions, "cluster" | "dialer"> = {},
+  ) {
+    this.authenticator = authenticator;
+    this.#options = options;
+  }
+
+  /** null: there is no cluster now. */
+  get connection(): ClusterConnection | null {
+    return this.#connection;
+  }
+
+  /**
+   * Routes calls to this cluster from now on. null: there is none; "changing": there will be one soon. Outstanding calls
+   * to the previous cluster are not sent again.
+   */
+  set(cluster: Cluster | "changing" | null): void {
+    this.#isChanging = cluster === "changing";
+    this.#connection?.close();
+    const isCluster = cluster !== null && cluster !== "changing";
+    this.#connection = isCluster
+      ? new ClusterConnection({ ...this.#options, cluster, dialer: this.authenticator.dialer })
+      : null;
+    for (const wake of this.#waiters) wake();
+  }
+
+  /** Waits while the cluster is changing. Resolves to null if there is no cluster then, or at the deadline. */
+  async connect(deadline: Deadline): Promise<ClusterConnection | null> {
+    while (this.#isChanging && remainingMs(deadline) > 0) {
+      await new Promise<void>((resolve) => {
+        const settle = (): void => {
+          clearTimeout(timer);
+          this.#waiters.delete(settle);
+          resolve();
+        };
+        const timer = setTimeout(settle, remainingMs(deadline));
+        this.#waiters.add(settle);
+      });
+    }
+    return this.#connection;
+  }
+
+  /** Why there is no connection now. */
+  get absence(): { readonly code: WireCode; readonly error: string; readonly changing?: true } {
+    return this.#isChanging
+      ? { code: "UNAVAILABLE", error: CHANGING_MESSAGE, changing: true }
+      : { code: "NO_CLUSTER", error: NO_CLUSTER_MESSAGE };
+  }
+
+  /** The reply to a call for which `connect` resolved to null after `budgetMs`. */
+  absenceReply(budgetMs: number): FrontendReply {
+    const { code, error } = this.absence;
+    if (code === "NO_CLUSTER") return failedReply(code, error);
+    return failedReply(
+      code,
+      `${error}, and was not ready within ${Math.round(budgetMs)} ms: nothing was done`,
+    );
+  }
+
+  /** Asks the leader for its problems, which are those of a frontend's clients. With `isUrgent`, a silent leader has none. */
+  problems(isUrgent: boolean): Promise<readonly Problem[]> {
+    const asked = this.#leaderStatus().then((leader) =>
+      leader === null ? [NO_LEADER] : serverProblems(leader),
+    );
+    return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_MS).then(() => [])]) : asked;
+  }
+
+  /** Asks the server that is known to lead. If it no longer does, asks its successor. */
+  async #leaderStatus(): Promise<ServerStatus | null> {
+    const connection = this.#connection;
+    if (connection === null) return null;
+    for (let attempts = 0; attempts < 2; attempts++) {
+      const leader = await connection.waitForLeader(deadlineIn(STATUS_TIMEOUT_MS));
+      if (leader === null) break;
+      const status = await connection.status(leader.id, STATUS_TIMEOUT_MS);
+      if (status?.role === "leader") return status;
+      connection.forget(leader);
+    }
+    return null;
+  }
+
+  /** Asks the servers for the cluster's members. */
+  async refresh(): Promise<void> {
+    await this.#connection?.observe();
+  }
+}

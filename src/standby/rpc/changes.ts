@@ -1,0 +1,88 @@
+/** Reads the revisions of a cluster from one watch of all keys. */
+import { RaftKvError } from "../../base/errors.ts";
+import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { isCompacted } from "../../client-core/meaning.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { versionItem } from "../../engine/kv/standby/items.ts";
+import {
+  EVENT,
+  HEADER,
+  KEY_VALUE,
+  RESPONSE_HEADER,
+  WATCH_RESPONSE,
+} from "../../engine/kv/txn/etcd-fields.ts";
+import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
+import { RPCS } from "../../client-core/rpcs.ts";
+import { ALL_KEYS, STATUS_CALL, versionOf } from "./calls.ts";
+import type { Link } from "./link.ts";
+
+/** All changes of one revision, in their order. */
+export interface Changes {
+  readonly revision: Revision;
+  readonly items: Buffer[];
+}
+
+export function bytesOf({ items }: Changes): number {
+  return items.reduce((sum, { length }) => sum + length, 0);
+}
+
+export class Compacted extends RaftKvError {
+  readonly revision: Revision;
+
+  constructor(revision: Revision) {
+    super("failedPrecondition", `the history is compacted up to revision ${revision}`);
+    this.revision = revision;
+  }
+}
+
+/**
+ * Yields the revisions after `last`. Ends only by throwing: Compacted, or SideError.
+ * `inFragments` limits the size of a message. It is not for a source: etcd takes quadratic time to split many events.
+ */
+export async function* changesAfter(
+  link: Link,
+  last: Revision,
+  inFragments: boolean,
+): AsyncGenerator<Changes, never> {
+  const isLossy = losesCompactedDeletions((await link.call(STATUS_CALL, {})).version);
+  const request = { create_request: { ...ALL_KEYS, start_revision: last + 1, fragment: inFragments } };
+  let open = null as Changes | null;
+  for await (const response of link.stream(RPCS.watch, request)) {
+    const latest = checkedRevisionOf(link, response);
+    for (const cursor = new MessageCursor(response); cursor.find(bytesTag(WATCH_RESPONSE.events));) {
+      const version = fieldOf(cursor.view(), bytesTag(EVENT.kv))?.view() ?? Buffer.alloc(0);
+      const revision = numberAt(version, KEY_VALUE.mod_revision);
+      if (open === null && isLossy && (revision === last + 1 || revision < latest))
+        await requireUncompacted(link, revision);
+      if (open !== null && open.revision !== revision) yield open;
+      if (open?.revision !== revision) open = { revision, items: [] };
+      open.items.push(versionItem(version));
+    }
+    if (open === null || numberAt(response, WATCH_RESPONSE.fragment) !== 0) continue;
+    yield open;
+    open = null;
+  }
+  throw link.failure("the watch has ended");
+}
+
+/** Returns the revision in the header. Throws if the response ends the watch. */
+function checkedRevisionOf(link: Link, response: Buffer): Revision {
+  const header = fieldOf(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
+  link.requireCluster(BigInt(`0x${idOf(header, RESPONSE_HEADER.cluster_id)}`));
+  if (numberAt(response, WATCH_RESPONSE.canceled) === 0) return numberAt(header, RESPONSE_HEADER.revision);
+  const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);
+  throw compacted > 0 ? new Compacted(Number(compacted)) : link.failure(`the watch has ended: ${why}`);
+}
+
+/** In these versions, a watch that catches up from exactly the compacted revision silently lacks its deletions. */
+function losesCompactedDeletions(version: string): boolean {
+  const { minor, patch } = versionOf(version);
+  return minor < 4 || (minor === 4 && patch < 36) || (minor === 5 && patch < 18);
+}
+
+async function requireUncompacted(link: Link, revision: Revision): Promise<void> {
+  const request = { key: ALL_KEYS.key, revision: revision - 1, serializable: true };
+  await link.call(RPCS.range, request).catch((error: unknown) => {
+    throw isCompacted(error) ? new Compacted(revision) : error;
+  });
+}

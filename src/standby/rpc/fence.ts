@@ -1,0 +1,57 @@
+/**
+ * The fence is the alarm CORRUPT, for a member id that no member has. The source then refuses every change of keys and leases, also after a
+ * restart. It still serves reads, renewals, and changes of users and members.
+ */
+import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../base/errors.ts";
+import { isNamed } from "../../client-core/meaning.ts";
+import { rpc, RPCS } from "../../client-core/rpcs.ts";
+import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
+
+const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
+/** "RAFT", in the upper half of the id. */
+const MARK = 0x52414654n;
+
+export const FENCE_IS_OFF =
+  "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
+
+/** Each standby has its own, so that two cannot take over one source. "": that of a move in place. */
+export function fenceOf(standbyId: string): bigint {
+  return (MARK << 32n) | BigInt(crc32(standbyId));
+}
+
+export function isFence(memberId: bigint): boolean {
+  return memberId >> 32n === MARK;
+}
+
+/** Resolves to the member ids of the alarms CORRUPT. etcd's own call for them would write to its log. */
+export async function alarmsOf(source: Callee): Promise<readonly bigint[]> {
+  await latestRevision(source);
+  const { errors } = await source.call(STATUS_CALL, {});
+  return errors
+    .filter((text) => text.includes("CORRUPT"))
+    .map((text) => BigInt(/memberID:\s*(\d+)/.exec(text)?.[1] ?? 0));
+}
+
+/** Resolves to whether the source has this fence. Rejects with RaftKvError if it has another alarm CORRUPT. */
+export async function hasOnlyFence(source: Callee, fence: bigint): Promise<boolean> {
+  const alarms = await alarmsOf(source);
+  const other = alarms.find((id) => id !== fence);
+  if (other === undefined) return alarms.length > 0;
+  const why = isFence(other)
+    ? "is fenced for another standby, or for a move in place"
+    : "has the alarm CORRUPT, so its data may be wrong";
+  throw new RaftKvError("failedPrecondition", `the source ${why}`);
+}
+
+export async function setFence(source: Callee, memberID: bigint, isRaised: boolean): Promise<void> {
+  await source.call(ALARM, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
+}
+
+/** Up to etcd 3.5, a change of the alarm NOSPACE turns the fence off, although it stays listed. No lease has the id 0, so this changes nothing. */
+export async function refusesWrites(source: Callee): Promise<boolean> {
+  const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);
+  if (isNamed(answer, "corrupt")) return true;
+  if (isNamed(answer, "leaseNotFound")) return false;
+  throw answer;
+}

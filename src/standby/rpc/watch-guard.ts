@@ -1,0 +1,55 @@
+/** Gives up a watch that has fallen behind. etcd would decode its whole backlog again and again, under the lock that its writes need. */
+import type { Revision } from "../../engine/kv/key-version.ts";
+import type { Clock } from "../../base/clock.ts";
+import type { SourcePosition } from "../../net/wire/wire.ts";
+import { bytesOf, type Changes } from "./changes.ts";
+import { backlogBytes } from "./position.ts";
+
+/** The watch has so long to deliver a revision that the source has reported. */
+const ROUND_MS = 1000;
+/** If a round ends so much too late, the process has stood still, and the backlog is unknown. */
+const STANDSTILL_MS = 2000;
+/** The mean size of a revision is that of about so many. */
+const MEAN_OF = 64;
+
+export class WatchGuard {
+  /** What a revision has had lately. */
+  revisionBytes = 0;
+  readonly #clock: Clock;
+  readonly #maxBacklogBytes: number;
+  #dueRevision: Revision = 0;
+  #standstillFromMs = Infinity;
+
+  constructor(clock: Clock, maxBacklogBytes: number) {
+    this.#clock = clock;
+    this.#maxBacklogBytes = maxBacklogBytes;
+  }
+
+  /** Ends only when one of the two functions rejects. */
+  async run(position: () => Promise<SourcePosition>, pause: (ms: number) => Promise<void>): Promise<never> {
+    for (let former: SourcePosition | null = null; ;) {
+      const now = await position();
+      former ??= now;
+      const added = Math.max(1, now.revision - former.revision);
+      const bytesEach = backlogBytes(former, now, added, this.revisionBytes) / added;
+      const due = Math.max(this.#dueRevision, now.revision - this.#maxBacklogBytes / bytesEach);
+      if (this.#hasStoodStill()) this.#dueRevision = due;
+      this.#standstillFromMs = this.#clock.nowMs() + ROUND_MS + STANDSTILL_MS;
+      await pause(ROUND_MS);
+      this.#dueRevision = due;
+      if (!this.#hasStoodStill()) this.#standstillFromMs = Infinity;
+      former = now;
+    }
+  }
+
+  /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
+  delivered(changes: Changes): string | null {
+    this.revisionBytes += (bytesOf(changes) - this.revisionBytes) / MEAN_OF;
+    if (this.#hasStoodStill()) return "its watch was not read while this process stood still";
+    return changes.revision < this.#dueRevision ? "it writes faster than its changes arrive here" : null;
+  }
+
+  #hasStoodStill(): boolean {
+    return this.#clock.nowMs() > this.#standstillFromMs;
+  }
+}

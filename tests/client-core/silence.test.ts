@@ -1,0 +1,15 @@
+import { expect, test } from "bun:test";
+import { CHECK_MS, Silence } from "../../src/client-core/silence.ts";
+
+test("a download excuses silence only until it is answered", () => {
+  const silence = new Silence(CHECK_MS);
+  const receivedBytes = 1_000_000;
+  const isTooLongAfterTwoChecks = (): boolean => {
+    silence.check(receivedBytes);
+    silence.check(receivedBytes);
+    return silence.isTooLong;
+  };
+  expect(isTooLongAfterTwoChecks()).toBe(false);
+  silence.answered();
+  expect(isTooLongAfterTwoChecks()).toBe(true);
+});

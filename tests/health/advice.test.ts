@@ -1,0 +1,82 @@
+import { expect, test } from "bun:test";
+import { callFlagsOf } from "../../src/cli/shared/connection/call-flags.ts";
+import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
+import type { MemberStatus } from "../../src/net/wire/wire.ts";
+import { members, vitals } from "./fake-members.ts";
+
+const NEW = { clusterVersion: 4 };
+const FOLLOWER = { ...NEW, role: "follower" };
+
+const textOf = (all: readonly MemberStatus[]): string =>
+  clusterProblems(all)
+    .map(({ text }) => text)
+    .join("\n");
+
+test.each<[string, string, readonly MemberStatus[]]>([
+  ["one of three", "--rejoin", members(NEW, NEW, null)],
+  ["two of five", "--rejoin", members(NEW, NEW, NEW, null, null)],
+  ["two of five, before incarnations", "member remove", members({}, {}, {}, null, null)],
+  ["one of two", "--force", members(FOLLOWER, null)],
+  ["two of three", "--force", members(FOLLOWER, null, null)],
+  ["one of three, beside one that abstains", "--force", members(FOLLOWER, { ...NEW, abstains: true }, null)],
+])("P9: with %s lost, the only advice is %s", (_, expected, all) => {
+  const ways = ["--rejoin", "raftkv replace", "member remove", "--force"];
+  expect(ways.filter((way) => textOf(all).includes(way))).toEqual([expected]);
+});
+
+test("the force is advised at the member with the most complete log", () => {
+  const [longer, later] = [
+    { leaderId: undefined as never, lastLogIndex: 9, lastLogTerm: 1 },
+    { leaderId: undefined as never, lastLogIndex: 8, lastLogTerm: 2 },
+  ];
+  expect(textOf(members(null, longer, later, null, null))).toContain("start server 2,");
+});
+
+test.each([
+  [0, 0, 0, 0],
+  [2, 0, 0, 1],
+  [3, 3_599_000, 1, 0],
+  [3, 3_600_000, 0, 1],
+])("%d crashes and %d ms of uptime are %d problems and %d notes", (crashes, uptimeMs, problems, notes) => {
+  const all = members({ ...vitals({ crashes }), uptimeMs });
+  expect([clusterProblems(all).length, clusterNotes(all).length]).toEqual([problems, notes]);
+});
+
+test("advised commands have the connection flags of their program, and no password", () => {
+  const connection = {
+    given: { address: "a:1,b:1", tls: "my tls", user: "root:secret" },
+    addresses: ["a:1", "b:1"],
+    tlsFiles: { ca: "my tls/ca.crt", cert: null, key: null },
+    login: { name: "root" },
+  };
+  const full = members({ ...vitals({ revision: 7 }), alarms: ["NOSPACE"] });
+  const [problem] = clusterProblems(full, null, undefined, callFlagsOf(connection, "b:1"));
+  expect<unknown>(problem?.text.match(/"[^"]*"/g)).toEqual([
+    `"etcdctl alarm disarm --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+    `"raftkv du --address b:1 --tls 'my tls' --user root"`,
+    `"etcdctl compact 7 --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+  ]);
+});
+
+test("a member that waits with damaged files is not passed over as the survivor", () => {
+  const all = members(null, { lastLogIndex: 96, lastLogTerm: 2 }, null);
+  const waiting = Array.from(all, (each) =>
+    each.id === 0 ? { ...each, waitsFor: "has damaged files" } : each,
+  );
+  expect(textOf(waiting)).toContain("beyond term 2, index 96 in the directory of server 0,");
+  expect(textOf(all)).not.toContain("inspect");
+});
+
+test.each([
+  [{ reportedIndex: 21, reportAgeMs: 0 }, "reaches entry 21, so a restore keeps more"],
+  [{ reportedIndex: 21, reportAgeMs: 9000 }, "reaches entry 21 or further, so a restore keeps more"],
+  [{ reportedIndex: 20, reportAgeMs: 0 }, "reaches entry 20, but server 0 knows only the entries up to 18"],
+  [{ reportedIndex: 18, reportAgeMs: 0 }, "reaches entry 18, so a force keeps all"],
+  [{ reportedIndex: 18, reportAgeMs: 9000 }, "ends at an unknown entry"],
+  [{ reportAgeMs: 0 }, "ends at an unknown entry"],
+  [{}, "ends at an unknown entry"],
+])("beside a survivor, an archive with %j %s", (report, expected) => {
+  const archives = [{ name: "/a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "", ...report }];
+  const text = textOf(members({ ...FOLLOWER, lastLogIndex: 20, commitIndex: 18, archives }, null, null));
+  expect(text).toContain(`up to entry 20. The archive /a ${expected}`);
+});

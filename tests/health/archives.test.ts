@@ -1,0 +1,60 @@
+import { expect, test } from "bun:test";
+import { archivesOf, archiveText, archiveWarnings } from "../../src/health/archives.ts";
+import { clusterNotes, clusterProblems } from "../../src/health/problems.ts";
+import type { MemberStatus } from "../../src/net/wire/wire.ts";
+import { members } from "./fake-members.ts";
+
+test.each([
+  [3, ""],
+  [4, "backupFailing"],
+])(
+  "K7: at cluster version %d, an agent that makes no proofs causes the warning %p",
+  (clusterVersion, kind) => {
+    const member = { server: { clusterVersion, backupLagMs: 0 } } as MemberStatus;
+    const warnings = archivesOf([member]).flatMap((each) => archiveWarnings(each));
+    expect(warnings.map(([each]) => each).join()).toBe(kind);
+  },
+);
+
+test.each([[{ proofAgeMs: 9000 }], [{}]])(
+  "K7: the proof is that of the member whose lag is shown: %j",
+  (proof) => {
+    const archive = { name: "a", mayLagMore: false, intervalMs: 400, fault: "" };
+    const latest = { ...archive, reportAgeMs: 10, lagMs: 0, proofAgeMs: 10 };
+    const lagging = { ...archive, reportAgeMs: 200, lagMs: 300, ...proof };
+    expect(archivesOf(members({ archives: [latest] }, { archives: [lagging] }))).toEqual([
+      { ...lagging, reportAgeMs: 10 },
+    ]);
+  },
+);
+
+test("K7: an accepted loss that a member of release 0.4 lists is no archive", () => {
+  const archive = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "" };
+  const archives = [archive, { ...archive, name: "accepted-loss:c.1" }];
+  expect(archivesOf(members({ archives: [archive] }, { archives }))).toEqual([archive]);
+});
+
+const HEALTHY = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 400, fault: "", reportAgeMs: 10 };
+const GAPPED = { ...HEALTHY, gaps: "has a gap: G", reportAgeMs: 200 };
+
+test.each([
+  [{}, "up to date, but with a gap", "can be restored", []],
+  [{ lagMs: 300 }, "0.3 s behind, and with a gap", "can be restored", []],
+  [
+    { fault: "F" },
+    "not known to be restorable, and with a gap",
+    "is not known to be restorable",
+    ["backupFailing"],
+  ],
+])("K2: a gap is a note, and only a present fault fails `check`: %j", (parts, text, latest, kinds) => {
+  const all = members({ archives: [{ ...GAPPED, ...parts }] });
+  expect(archivesOf(all).map(archiveText)).toEqual([`${text} (a, no proof is known)`]);
+  expect(clusterNotes(all)).toEqual([`The archive a has a gap: G. Its latest state ${latest}.`]);
+  expect(clusterProblems(all).map(({ kind }): string => kind)).toEqual(kinds);
+});
+
+test("K2: a member of release 0.5 hides no gap, and a member without recent reports prolongs none", () => {
+  const gapsWith = (other: typeof GAPPED) =>
+    archivesOf(members({ archives: [HEALTHY] }, { archives: [other] }))[0]?.gaps;
+  expect([gapsWith(GAPPED), gapsWith({ ...GAPPED, reportAgeMs: 9000 })]).toEqual([GAPPED.gaps, undefined]);
+});

@@ -1,0 +1,26 @@
+import { expect, test } from "bun:test";
+import { deadlineIn } from "../../src/base/deadline.ts";
+import { Membership } from "../../src/leader-proxy/membership.ts";
+
+test("C2: an admission stays unknown if its last attempt finds no leader", async () => {
+  let hasLeader = true;
+  const send = (_method: string, _args: object, _ms: number, settle: (reply: object) => void) => {
+    hasLeader = false;
+    settle({ success: false, code: "UNKNOWN_OUTCOME", error: "leadership was lost" });
+  };
+  const connection = {
+    cluster: { members: [] },
+    statuses: async () => [],
+    waitForLeader: async () => (hasLeader ? { id: 0, term: 1 } : null),
+    client: () => ({ address: "", send }),
+    forget() {},
+  };
+  const current = {
+    connection,
+    connect: async () => connection,
+    authenticator: { asServer: { credentials: () => [] } },
+  };
+  await expect(new Membership(current as never).admit(3, deadlineIn(400))).rejects.toMatchObject({
+    code: "unknownOutcome",
+  });
+});
