@@ -106,13 +106,13 @@ test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
 	pytest=$$!; trap 'kill $$pytest' INT TERM; \
 	$(BUN) test --parallel=$(WORKERS) --no-isolate --dots --reporter=junit --reporter-outfile=$(REPORTS)/bun.xml; bun=$$?; \
 	wait $$pytest; python=$$?; trap - INT TERM; cat $(REPORTS)/python.txt; \
-	$(BUN) tests/tiers/quick.ts $$bun $$python
+	$(BUN) tests/harness/tiers/quick.ts $$bun $$python
 
 test-long: build $(VENV_STAMP) ## Run the long tests of CI, and install what they need; ARGS names parts; needs root
-	$(BUN) tests/tiers/long.ts $(ARGS)
+	$(BUN) tests/harness/tiers/long.ts $(ARGS)
 
 tools: install ## Install the programs that make lint and make test use, with apt
-	$(BUN) tests/tiers/tools.ts
+	$(BUN) tests/harness/tiers/tools.ts
 
 generate: install ## Generate the TypeScript types in proto/, the WebAssembly, and the libraries of the npm packages
 	$(BUN) proto/generate.ts
@@ -137,30 +137,30 @@ fix: install ## Format the code and fix lint errors where possible
 	node_modules/.bin/oxlint --fix
 
 mutants: install ## Change the source in 200 places and count what the tests find; ARGS="--areas start"; continues a run of the same commit
-	$(BUN) tests/mutation/mutants.ts $(ARGS)
+	$(BUN) tests/harness/mutation/mutants.ts $(ARGS)
 
 soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
-	$(BUN) tests/tiers/soak.ts $(ARGS)
+	$(BUN) tests/harness/tiers/soak.ts $(ARGS)
 
 compiler: ## Run the checks that a new version of Bun must pass, for about three hours; needs root
 	RAFTKV_COMPILER=aot .ci/run
 	$(MAKE) soak RAFTKV_COMPILER=aot ARGS="compiler chaos torture/kill-all conformance/s3 release"
 
 torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for over an hour
-	$(BUN) tests/torture/torture.ts
+	$(BUN) tests/system/torture/torture.ts
 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
-	$(BUN) tests/chaos/sdk.ts $(ARGS)
-	$(BUN) tests/chaos/chaos.ts $(ARGS)
+	$(BUN) tests/system/chaos/sdk.ts $(ARGS)
+	$(BUN) tests/system/chaos/chaos.ts $(ARGS)
 
 outages: build ## Compare the pauses of etcd and RaftKV in everyday events, for half an hour; ARGS="--seeds 7"; needs root and Go
-	$(BUN) tests/outages/outages.ts $(ARGS)
+	$(BUN) tests/system/outages/outages.ts $(ARGS)
 
 differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
 	$(BUN) tests/conformance/differ.ts $(ARGS)
 
 upgrade: build $(RELEASES:%=dist/raftkv-%) ## Upgrade clusters of earlier releases under load, for a minute each; needs the git history
-	for release in $(RELEASES); do $(BUN) tests/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
+	for release in $(RELEASES); do $(BUN) tests/system/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
 
 compare: build ## Run the steps of make scale for small calls, with the files in memory; needs Go
 	TMPDIR=/dev/shm $(BUN) tests/bench/scale.ts -only throughput,frontend $(ARGS)
@@ -181,7 +181,7 @@ cost: build dist/jit/raftkv ## Count the work for an operation, beside etcd; ARG
 	$(PYTHON) tests/bench/cost/passes.py dist/jit/raftkv
 
 conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
-	$(BUN) tests/tiers/soak.ts conformance
+	$(BUN) tests/harness/tiers/soak.ts conformance
 
 kubernetes: build dist/raftkv-afa4fc6c ## Test the chart and the image on a real node; ARGS names parts; needs root and micromamba
 	$(BUN) tests/release/kubernetes/kubernetes.ts $(ARGS)

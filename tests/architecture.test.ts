@@ -69,7 +69,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "server/system.ts": "the clock, timers and random numbers of a real server",
   "engine/storage/fs/os-file-system.ts": "real files",
   "net/": "deadlines of calls, sockets",
-  "calling/budget.ts": "deadlines of calls over grpc-js",
+  "client-core/budget.ts": "deadlines of calls over grpc-js",
   "client-core/channel.ts": "real sockets",
   "client-core/connection.ts": "backoff, and the first address",
   "client-core/endpoint.ts": "probes of real connections",

@@ -1,6 +1,6 @@
 import { test } from "bun:test";
-import { labelled } from "./tiers/labelled.ts";
-import { LONG_LABEL } from "./tiers/labels.ts";
+import { labelled } from "./harness/tiers/labelled.ts";
+import { LONG_LABEL } from "./harness/tiers/labels.ts";
 
 export const RUNS_LONG_TESTS: boolean = Boolean(process.env["RAFTKV_LONG_TESTS"]);
 

@@ -1,7 +1,7 @@
 import { describe, test } from "bun:test";
 import { longTest, onlyInLongTier } from "./long-test.ts";
-import { labelled } from "./tiers/labelled.ts";
-import { needLabel } from "./tiers/labels.ts";
+import { labelled } from "./harness/tiers/labelled.ts";
+import { needLabel } from "./harness/tiers/labels.ts";
 
 interface Declarations {
   readonly test: typeof test;

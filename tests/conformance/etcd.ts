@@ -17,7 +17,7 @@ import { Deployment } from "../harness/deployment.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { TOOLS } from "../harness/programs.ts";
-import { EtcdApi } from "../any-etcd/etcd-api.ts";
+import { EtcdApi } from "./any-etcd/etcd-api.ts";
 import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
 import {
   buildGoPrograms,

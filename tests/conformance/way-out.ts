@@ -2,7 +2,7 @@
 import { deepStrictEqual, match, rejects } from "node:assert";
 import { join } from "node:path";
 import { $ } from "bun";
-import { bytes, EtcdApi, prefix, type CallSettings } from "../any-etcd/etcd-api.ts";
+import { bytes, EtcdApi, prefix, type CallSettings } from "./any-etcd/etcd-api.ts";
 import { EXECUTABLE, TOOLS } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { reportCase } from "./cases.ts";

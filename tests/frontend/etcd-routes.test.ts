@@ -18,7 +18,7 @@ import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { OldLeader } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { bytes, EtcdApi, failure, type Response } from "../any-etcd/etcd-api.ts";
+import { bytes, EtcdApi, failure, type Response } from "../conformance/any-etcd/etcd-api.ts";
 import { longTest } from "../long-test.ts";
 import { FakeCluster } from "./fake-store.ts";
 

@@ -7,7 +7,7 @@ import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
-import { LinkProxy } from "../chaos/link-proxy.ts";
+import { LinkProxy } from "../system/chaos/link-proxy.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { FakeMember } from "../server/lifecycle/steps/fake-member.ts";
 import { longTest } from "../long-test.ts";

@@ -4,7 +4,7 @@ import { mkdir, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { version } from "../../package.json";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { readPage, ROOT } from "../manual/pages.ts";
+import { readPage, ROOT } from "../system/manual/pages.ts";
 
 const IMAGE = "registry.invalid/team/store";
 const ASSETS = ["raftkv-1.tgz", "raftkv-client-1.tgz", "raftkv-1-linux-x64.tar.gz"];

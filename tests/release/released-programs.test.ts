@@ -5,7 +5,7 @@ import { symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { longTest } from "../long-test.ts";
-import { blocksIn, ROOT } from "../manual/pages.ts";
+import { blocksIn, ROOT } from "../system/manual/pages.ts";
 import { TSC } from "./try-tools.ts";
 
 const INDEX = JSON.stringify(join(ROOT, "src/release/generated/index.cjs"));

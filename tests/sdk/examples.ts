@@ -1,4 +1,4 @@
-import { blocksIn, readPage } from "../manual/pages.ts";
+import { blocksIn, readPage } from "../system/manual/pages.ts";
 
 /** Returns the code blocks of docs/clients.md that have this language. */
 export function examplesIn(language: "js" | "ts"): readonly string[] {

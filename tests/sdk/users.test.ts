@@ -3,7 +3,7 @@ import { CLIENT_CALL } from "../../src/net/wire/client-call.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { WriteIds } from "../../src/client-core/write-ids.ts";
-import { EtcdApi } from "../any-etcd/etcd-api.ts";
+import { EtcdApi } from "../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { PATIENT } from "../harness/settings.ts";

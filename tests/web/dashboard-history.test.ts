@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { bytes } from "../any-etcd/etcd-api.ts";
+import { bytes } from "../conformance/any-etcd/etcd-api.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { browserTests } from "./browser.ts";

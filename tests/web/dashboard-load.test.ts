@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { bytes, prefix } from "../any-etcd/etcd-api.ts";
+import { bytes, prefix } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 

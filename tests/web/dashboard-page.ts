@@ -3,7 +3,7 @@ import type { Locator, Page } from "playwright-core";
 import { Deployment } from "../harness/deployment.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { EtcdApi } from "../any-etcd/etcd-api.ts";
+import { EtcdApi } from "../conformance/any-etcd/etcd-api.ts";
 import { saveScreenshots } from "./browser.ts";
 
 /** Starts a frontend, and a cluster unless `servers` is 0. */

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { bytes, EtcdApi } from "../any-etcd/etcd-api.ts";
+import { bytes, EtcdApi } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import {
   button,

@@ -4,7 +4,7 @@ import type { Page } from "playwright-core";
 import { createCa, createCertificate } from "../../src/cli/shared/certificates.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { bytes, prefix } from "../any-etcd/etcd-api.ts";
+import { bytes, prefix } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 

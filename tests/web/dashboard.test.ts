@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { waitFor } from "../harness/waiting.ts";
-import { bytes } from "../any-etcd/etcd-api.ts";
+import { bytes } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests, saveScreenshots } from "./browser.ts";
 import {
   button,

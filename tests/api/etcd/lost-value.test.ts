@@ -22,7 +22,7 @@ import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { STATUS, type GrpcError } from "../../../src/net/grpc/status.ts";
 import { RPC } from "../../../src/net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../src/net/requests/request-limits.ts";
-import { EtcdApi, failure, prefix } from "../../any-etcd/etcd-api.ts";
+import { EtcdApi, failure, prefix } from "../../conformance/any-etcd/etcd-api.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { machineAfter } from "../../engine/kv/machines.ts";
 import { put } from "../../engine/node/node-cluster.ts";

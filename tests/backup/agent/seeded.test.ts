@@ -1,4 +1,4 @@
-/** Kills agents and members, makes the archive fail, and compares restored revisions with the cluster's. tests/torture/archive.ts has real processes. */
+/** Kills agents and members, makes the archive fail, and compares restored revisions with the cluster's. tests/system/torture/archive.ts has real processes. */
 import { expect } from "bun:test";
 import { tmpdir } from "node:os";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";

@@ -1,7 +1,7 @@
 import { expect, setSystemTime, spyOn, test } from "bun:test";
 import { connect, type Schema } from "../../../src/sdk/index.ts";
 import { hasOrderedProgress } from "../../../src/sdk/reading/progress.ts";
-import { EtcdApi } from "../../any-etcd/etcd-api.ts";
+import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { startProxy } from "../proxy.ts";
 import { codeOf, numbered, putAll, timeoutMs, withEachServer } from "./servers.ts";

@@ -10,7 +10,7 @@ import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { put } from "../../../engine/kv/command-arbitrary.ts";
 import { applyAll } from "../../../engine/kv/machines.ts";
 import { closeAll, startServer } from "../../../net/grpc/serving.ts";
-import { EtcdApi, failure } from "../../../any-etcd/etcd-api.ts";
+import { EtcdApi, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { EVERY_RIGHT } from "../../every-right.ts";
 
 afterEach(closeAll);

@@ -15,7 +15,7 @@ import { closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { EVERY_RIGHT } from "../../every-right.ts";
-import { EtcdApi, failure, prefix, type WatchStream } from "../../../any-etcd/etcd-api.ts";
+import { EtcdApi, failure, prefix, type WatchStream } from "../../../conformance/any-etcd/etcd-api.ts";
 import { longTest } from "../../../long-test.ts";
 
 const PATH = "/etcdserverpb.Watch/Watch";

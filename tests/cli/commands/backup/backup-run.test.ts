@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
-import { EtcdApi } from "../../../any-etcd/etcd-api.ts";
+import { EtcdApi } from "../../../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { earlierRelease, EXECUTABLE } from "../../../harness/programs.ts";
 import { PATIENT } from "../../../harness/settings.ts";

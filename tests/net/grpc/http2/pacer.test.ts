@@ -1,4 +1,4 @@
-/** The pacer on a modelled link, in virtual time. tests/chaos/narrow-links.ts has real ones. */
+/** The pacer on a modelled link, in virtual time. tests/system/chaos/narrow-links.ts has real ones. */
 import { expect, test } from "bun:test";
 import { Pacer } from "../../../../src/net/grpc/http2/pacer.ts";
 

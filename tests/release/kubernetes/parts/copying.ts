@@ -1,6 +1,6 @@
 /** A namespace is restored under another name while its original runs, and follows "A restored namespace" of the manual. */
 import { equal, ok } from "node:assert/strict";
-import { commandsIn, readPage, sectionOf } from "../../../manual/pages.ts";
+import { commandsIn, readPage, sectionOf } from "../../../system/manual/pages.ts";
 import { Installation, podNames } from "../installation.ts";
 import { Namespace } from "../namespace.ts";
 import { inNode, run, slowly, STATE } from "../node.ts";

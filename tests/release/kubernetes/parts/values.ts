@@ -1,7 +1,7 @@
 /** An installation of the chart of 0.5, with values that it has ignored, is upgraded. Then its values change. */
 import { $ } from "bun";
 import { deepEqual, match, rejects } from "node:assert/strict";
-import { readPage, sectionOf } from "../../../manual/pages.ts";
+import { readPage, sectionOf } from "../../../system/manual/pages.ts";
 import type { Installation } from "../installation.ts";
 import { ROOT, slowly } from "../node.ts";
 import type { Steps } from "../steps.ts";

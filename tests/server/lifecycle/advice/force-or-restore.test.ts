@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { whyUnavailable } from "../../../harness/network-namespaces.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
-import { Terminal } from "../../../manual/terminal.ts";
+import { Terminal } from "../../../system/manual/terminal.ts";
 import { needs } from "../../../needs.ts";
 import { ALL, Pods } from "./pods.ts";
 

@@ -3,7 +3,7 @@ import { appendFile } from "node:fs/promises";
 import { type MockApi, mockApi } from "../../../cli/kubernetes/mock-api.ts";
 import type { LoggedProcess } from "../../../harness/processes.ts";
 import { waitFor } from "../../../harness/waiting.ts";
-import type { Terminal } from "../../../manual/terminal.ts";
+import type { Terminal } from "../../../system/manual/terminal.ts";
 
 export const ALL: readonly number[] = [0, 1, 2];
 

@@ -7,7 +7,7 @@ import { join as createServer } from "../../../../src/server/lifecycle/steps/joi
 import type { NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
-import { EtcdApi } from "../../../any-etcd/etcd-api.ts";
+import { EtcdApi } from "../../../conformance/any-etcd/etcd-api.ts";
 import { longTest } from "../../../long-test.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 

@@ -1,0 +1,97 @@
+/**
+ * Runs clusters of real processes under faults of every kind, and checks the history of their clients:
+ *
+ *   bun tests/system/chaos/chaos.ts [--runs N] [--minutes N | --seconds N] [--seed N]       or `make chaos ARGS="…"`
+ *
+ * It needs Go for the judge. The default is six runs of ten minutes, or one run if a length is given.
+ * --patient is for a busy machine: members get longer election timeouts, and a recovery may take more than 5 s.
+ *
+ * Where it may, it runs in a network namespace of its own, and adds narrow and one-way links (packet-faults.ts).
+ *
+ * Run i uses the given seed plus i. The seed decides which faults occur, but not how the processes are scheduled, so a
+ * failure may not appear again.
+ */
+import { parseArgs } from "node:util";
+import { PATIENT } from "../../harness/settings.ts";
+import { buildJudge } from "./etcd-history.ts";
+import type { EtcdCounts } from "./etcd-load.ts";
+import { PacketFaults } from "./packet-faults.ts";
+import { chaosRun } from "./run.ts";
+
+/** A cluster that needs longer after a repair has a bug in its reconnects or elections. */
+const MAX_RECOVERY_MS = 5000;
+
+const { values } = parseArgs({
+  options: {
+    runs: { type: "string" },
+    minutes: { type: "string" },
+    seconds: { type: "string" },
+    seed: { type: "string" },
+    patient: { type: "boolean" },
+  },
+});
+const hasLength = values.minutes !== undefined || values.seconds !== undefined;
+const runs = Number(values.runs ?? (hasLength ? 1 : 6));
+const seconds = hasLength ? Number(values.minutes ?? 0) * 60 + Number(values.seconds ?? 0) : 600;
+const firstSeed = Number(values.seed ?? Math.floor(Math.random() * 2 ** 31));
+if (!(runs >= 1 && seconds > 0 && firstSeed >= 0)) {
+  print("--runs, --minutes, --seconds and --seed must be positive numbers");
+  process.exit(2);
+}
+if (Bun.which("go") === null) {
+  print("chaos runs need Go for their judge: https://go.dev/dl/");
+  process.exit(2);
+}
+// Before the namespace, in which Go could not download its modules.
+await buildJudge();
+const packets = await PacketFaults.inNamespace();
+if (typeof packets === "string" && process.env["CI"])
+  throw new Error(`CI must not skip narrow and one-way links: ${packets}`);
+if (typeof packets === "string")
+  print(
+    `skipping narrow and one-way links, which need unshare, ip, tc, nft and the right to create namespaces: ${packets}`,
+  );
+
+const stop = new AbortController();
+process.on("SIGTERM", () => stop.abort());
+process.on("SIGINT", () => stop.abort());
+
+let failed = 0;
+for (let seed = firstSeed; seed < firstSeed + runs && !stop.signal.aborted; seed += 1) {
+  const report = (line: string): void => print(`seed ${seed}, ${line}`);
+  const result = await chaosRun({
+    seed,
+    minFaults: 0,
+    minMs: seconds * 1000,
+    ...(values.patient ? { settings: PATIENT } : { maxRecoveryMs: MAX_RECOVERY_MS }),
+    callsEtcdApi: true,
+    packets: typeof packets === "string" ? undefined : packets,
+    report,
+    stop: stop.signal,
+  });
+  const recoveryMs = Math.round(result.recoveryMs);
+  const { errors, counts, faults, servers, directory } = result;
+  const summary = `${servers} servers, ${faults} faults, ${counts.ok} operations, slowest recovery ${recoveryMs} ms`;
+  print(`seed ${seed}: ${errors.length === 0 ? "ok" : "FAILED"}; ${summary}`);
+  if (result.etcdCounts !== null) printEtcdCounts(result.etcdCounts);
+  if (errors.length === 0) continue;
+  failed += 1;
+  for (const error of errors) print(`  ${error}`);
+  print(`  logs and a list of the faults: ${directory}`);
+  print(`  run it again: bun tests/system/chaos/chaos.ts --seconds ${seconds} --seed ${seed}`);
+}
+print(failed === 0 ? `chaos: all ${runs} runs ok` : `chaos: ${failed} of ${runs} runs FAILED`);
+process.exit(failed === 0 ? 0 : 1);
+
+/** Calls must fail at a member that is cut off from a majority, so their number is reported, and not judged. */
+function printEtcdCounts({ ok, unknown, refused, failedAtSurvivors }: EtcdCounts): void {
+  const total = [...failedAtSurvivors.values()].reduce((sum, count) => sum + count, 0);
+  print(
+    `  etcd's API: ${ok} answered, ${unknown} unknown, ${refused} refused; ${total} failed at surviving members`,
+  );
+  for (const [error, count] of failedAtSurvivors) print(`    ${count} times: ${error}`);
+}
+
+function print(line: string): void {
+  process.stdout.write(`${line}\n`);
+}

@@ -1,0 +1,149 @@
+import { memberIdOf, type ClusterIds } from "../../../src/engine/storage/member-ids.ts";
+import type { Random } from "../../../src/base/random.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
+import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import type { ChaosTarget } from "./target.ts";
+import { isRefusal, send } from "./etcd-calls.ts";
+import { judgeHistory, type Call, type Reply, type Request } from "./etcd-history.ts";
+import { EtcdRequests, wholeGroup } from "./etcd-requests.ts";
+import { EtcdWatcher, watchDifferences } from "./etcd-watcher.ts";
+
+const CLIENTS_PER_SERVER = 3;
+const MAX_PAUSE_MS = 120;
+
+export interface EtcdCounts {
+  ok: number;
+  unknown: number;
+  refused: number;
+  /** By error: calls that failed although their server was a member, and ran from their start to their end. */
+  readonly failedAtSurvivors: Map<string, number>;
+}
+
+interface Client {
+  readonly id: number;
+  readonly server: MemberId;
+  api: EtcdApi | null;
+}
+
+/** Clients of etcd's API that each stay with one server and never repeat a call, and a watch at each server. */
+export class EtcdLoad {
+  readonly counts: EtcdCounts = { ok: 0, unknown: 0, refused: 0, failedAtSurvivors: new Map() };
+  readonly #cluster: ChaosTarget;
+  readonly #ids: ClusterIds;
+  readonly #log: (line: string) => void;
+  readonly #requests = new EtcdRequests();
+  readonly #calls: Call[] = [];
+  readonly #errors = new Set<string>();
+  readonly #clients: readonly Client[];
+  readonly #watchers: readonly EtcdWatcher[];
+  readonly #running: Promise<unknown>;
+  #isStopped = false;
+
+  /** Starts the clients. Client i draws from `randomOf(i)`. */
+  constructor(
+    cluster: ChaosTarget,
+    ids: ClusterIds,
+    randomOf: (client: number) => Random,
+    log: (line: string) => void,
+  ) {
+    this.#cluster = cluster;
+    this.#ids = ids;
+    this.#log = log;
+    this.#watchers = cluster.ids.map(
+      (id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.deployment.address(id)),
+    );
+    const servers = cluster.ids.flatMap((id) => Array<MemberId>(CLIENTS_PER_SERVER).fill(id));
+    this.#clients = servers.map((server, id) => ({ id, server, api: null }));
+    this.#running = Promise.all(this.#clients.map((client) => this.#run(client, randomOf(client.id))));
+  }
+
+  /** Resolves when all outstanding calls have returned. The watches continue. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    await this.#running;
+  }
+
+  /** Reads all keys at every member of the repaired cluster, waits for their watches, and returns the errors of the run. */
+  async check(): Promise<readonly string[]> {
+    await this.stop();
+    const groups = new Set(this.#calls.map(({ group }) => group));
+    for (const { id } of this.#cluster.members) {
+      const client = this.#clients.find(({ server }) => server === id);
+      if (client === undefined) throw new Error(`server ${id} has no client`);
+      for (const group of groups) {
+        const request = { group, comparisons: [], success: [wholeGroup(group)], failure: [] };
+        await waitFor(`server ${id} reads ${group}`, () => this.#call(client, request));
+      }
+    }
+    const revision = this.#calls.reduce((highest, { reply }) => Math.max(highest, reply?.revision ?? 0), 0);
+    for (const watcher of this.#watchers) {
+      if (!this.#cluster.members.some(({ id }) => id === watcher.id)) continue;
+      await waitFor("the watch is complete", () => watcher.revision >= revision).catch(() =>
+        watcher.errors.add(`the watch at server ${watcher.id} stays at ${watcher.revision} of ${revision}`),
+      );
+    }
+    const longest = this.#watchers.reduce((a, b) => (b.events.length > a.events.length ? b : a));
+    return [
+      ...this.#errors,
+      ...this.#watchers.flatMap(({ errors }) => [...errors]),
+      ...watchDifferences(longest, this.#watchers),
+      ...(await judgeHistory(
+        { calls: this.#calls, events: longest.events },
+        this.#cluster.deployment.directory,
+      )),
+    ];
+  }
+
+  close(): void {
+    for (const watcher of this.#watchers) watcher.stop();
+    for (const { api } of this.#clients) api?.close();
+  }
+
+  async #run(client: Client, random: Random): Promise<void> {
+    while (!this.#isStopped) {
+      await Bun.sleep(random.int(0, MAX_PAUSE_MS));
+      if (!this.#cluster.hasProcess(client.server)) continue;
+      const request = this.#requests.next(random);
+      const seen = (await this.#call(client, request))?.results.at(-1)?.keys;
+      if (seen === undefined || !Bun.deepEquals(request.success.at(-1), wholeGroup(request.group))) continue;
+      await this.#call(client, this.#requests.swap(request.group, seen, random));
+    }
+  }
+
+  /** Makes a call and records it. Returns null if it fails. */
+  async #call(client: Client, request: Request): Promise<Reply | null> {
+    const { id, server } = client;
+    const api = (client.api ??= new EtcdApi(this.#cluster.deployment.address(server)));
+    const hasSurvived = this.#cluster.survival(server);
+    const call = { ...request, client: id, server, began: Math.floor(performance.now() * 1000) };
+    const answer = await send(api, request).catch((error: Error) => error.message);
+    const ended = Math.ceil(performance.now() * 1000);
+    if (typeof answer !== "string") {
+      const { reply, memberId } = answer;
+      if (memberId !== memberIdOf(this.#ids, server)) {
+        this.#errors.add(
+          `server ${server}, member ${memberIdOf(this.#ids, server)}, sent a header of member ${memberId}`,
+        );
+      }
+      this.counts.ok += 1;
+      this.#calls.push({ ...call, ended, reply });
+      return reply;
+    }
+    const isRefused = isRefusal(answer);
+    this.counts[isRefused ? "refused" : "unknown"] += 1;
+    this.#calls.push({ ...call, ended, error: answer, isRefused });
+    if (hasSurvived()) this.#countAtSurvivor(server, answer, (ended - call.began) / 1000);
+    // grpc-js would refuse calls for a second or more before it connects again.
+    api.close();
+    client.api = null;
+    return null;
+  }
+
+  #countAtSurvivor(server: MemberId, error: string, tookMs: number): void {
+    const { failedAtSurvivors } = this.counts;
+    const kind = error.replace(/^(4 Deadline exceeded|14 No connection established).*/s, "$1");
+    failedAtSurvivors.set(kind, (failedAtSurvivors.get(kind) ?? 0) + 1);
+    this.#log(`a call at server ${server} failed after ${Math.round(tookMs)} ms: ${error}`);
+  }
+}

@@ -1,0 +1,79 @@
+import { expect } from "bun:test";
+import { rm } from "node:fs/promises";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { earlierRelease } from "../../harness/programs.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
+
+const FOUNDERS = [0, 1, 2];
+const AUTO_JOIN = { peers: FOUNDERS, flags: ["--auto-join"] };
+const PAIR = { key: btoa("key"), value: btoa("value") };
+
+async function untilVoterWithData(cluster: Deployment, n: number): Promise<void> {
+  await waitFor(`m${n} votes, and serves`, async () => {
+    const { id, members } = await cluster.status(n);
+    expect(await cluster.call(n, "kv/range", { key: PAIR.key })).toMatchObject({ kvs: [PAIR] });
+    return members.some((member) => member.id === id && member.voter);
+  });
+}
+
+longTest("a member joins with the secret, and after its removal waits, alive and not ready", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const probes = (): Promise<number[]> =>
+    Promise.all(
+      ["livez", "readyz"].map(async (path) => (await fetch(`${cluster.clientUrl(3)}/${path}`)).status),
+    );
+  const joining = cluster.launch(3, AUTO_JOIN);
+  await cluster.bootstrap(FOUNDERS, AUTO_JOIN);
+  await cluster.call(0, "kv/put", PAIR);
+  await untilVoterWithData(cluster, 3);
+  expect(await probes()).toEqual([200, 200]);
+
+  await cluster.call(0, "cluster/member/remove", { ID: "4" });
+  await waitFor("m3 names the next step", () => joining.output().includes("To add it again"));
+  expect(await probes()).toEqual([200, 503]);
+
+  await cluster.call(0, "cluster/member/add", { peerURLs: [cluster.peerUrl(3)] });
+  await untilVoterWithData(cluster, 3);
+  expect((await joining.stop("SIGTERM")).code).toBe(0);
+});
+
+longTest(
+  "a cluster of release 0.4 rolls over to --auto-join, grows by certificate, and rolls back",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd", tls: true });
+    const released = { peers: FOUNDERS, program: earlierRelease("afa4fc6c"), flags: ["--auto-rejoin"] };
+    await cluster.bootstrap(FOUNDERS, released);
+    await cluster.call(0, "kv/put", PAIR);
+    const joining = cluster.launch(3, AUTO_JOIN);
+    await waitFor("the old leader has refused m3", () =>
+      joining.output().includes("has not added this member"),
+    );
+    for (const n of FOUNDERS) {
+      await cluster.stop([n]);
+      if (n === 0) await rm(cluster.dataDirectory(n), { recursive: true });
+      await cluster.start(n, AUTO_JOIN);
+    }
+    await untilVoterWithData(cluster, 3);
+    for (const n of [3, 0]) {
+      await cluster.stop([n]);
+      await cluster.start(n, { ...released, peers: [...FOUNDERS, 3] });
+      await untilVoterWithData(cluster, n);
+    }
+  },
+);
+
+longTest("the agent of a backup finds the other members at the kind of port that it calls", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await cluster.bootstrap(FOUNDERS, AUTO_JOIN);
+  for (const kind of ["peerUrl", "clientUrl"] as const) {
+    const client = new RpcClient("Backup", new URL(cluster[kind](0)).host, PLAIN_DIALER);
+    await waitFor(`m0 names each ${kind}`, async () => {
+      const { clientUrls } = await client.call("ReadLog", {}, 10_000);
+      expect(clientUrls).toEqual([cluster[kind](1), cluster[kind](2)]);
+      return true;
+    }).finally(() => client.close());
+  }
+});

@@ -1,0 +1,59 @@
+/** A frontend with --servers: it routes to servers that were started by hand, and starts none. */
+import { expect } from "bun:test";
+import { join } from "node:path";
+import { readBackupFile } from "../../../src/backup/backup-file.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { EtcdApi } from "../../conformance/any-etcd/etcd-api.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { PATIENT } from "../../harness/settings.ts";
+import { SteadyLoad } from "../../harness/steady-load.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { afterLongTests, beforeLongTests } from "../../long-hooks.ts";
+import { longTest } from "../../long-test.ts";
+
+let cluster: Deployment;
+
+beforeLongTests(async () => {
+  cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.bootstrap([0, 1, 2]);
+  await cluster.startFrontend("--servers", cluster.address(2));
+});
+
+afterLongTests(() => cluster.close());
+
+longTest(
+  "F7: one address is enough to find all servers, and no call fails when the leader is stopped",
+  async () => {
+    const clients = new SteadyLoad(cluster);
+    await clients.waitForMore(50);
+    const { id } = await cluster.leader(3);
+    await cluster.stop([id]);
+    await clients.waitForMore(50);
+    expect(await cluster.tryStart(id)).toBeNull();
+    await clients.stop();
+    expect(clients.failures).toEqual([]);
+  },
+);
+
+longTest("L4: without a majority it serves local reads and snapshots, and no other reads", async () => {
+  await cluster.put("k", "v");
+  await waitFor("server 0 has the value", async () => (await cluster.getOn(0, "k")) === "v");
+  await cluster.kill([1, 2]);
+  expect(await cluster.run("get", "k", "--consistency", "local")).toMatchObject({ code: 0, stdout: "v\n" });
+  const client = new EtcdApi(cluster.frontendAddress);
+  const snapshot = client.snapshot().finally(() => client.close());
+  expect(await cluster.run("get", "k", "--timeout", "1")).toMatchObject({ code: 1, stdout: "" });
+  await Bun.write(join(cluster.directory, "backup"), await snapshot);
+  await using backup = await readBackupFile(new OsFileSystem(), join(cluster.directory, "backup"));
+  expect(backup.state.store.get("k")?.value).toBe("v");
+  for (const id of [1, 2]) expect(await cluster.tryStart(id)).toBeNull();
+});
+
+longTest("M5, F4: it removes a member, and stops no server, not even when it ends", async () => {
+  const { id } = await cluster.leader(3);
+  expect(await cluster.run("member", "remove", String(id))).toMatchObject({ code: 0 });
+  expect(await cluster.get("k")).toBe("v");
+  expect(await cluster.run("start-server", String(id))).toMatchObject({ code: 1 });
+  expect(await cluster.stopFrontend("SIGTERM")).toBe(0);
+  for (const server of [0, 1, 2]) expect(cluster.pids(server)).toHaveLength(1);
+});

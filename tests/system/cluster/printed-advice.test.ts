@@ -1,0 +1,190 @@
+/** An operator runs what RaftKV prints, and gets one cluster with its data. */
+import { rmSync } from "node:fs";
+import { $ } from "bun";
+import { expect } from "bun:test";
+import { Deployment } from "../../harness/deployment.ts";
+import type { LaunchOptions } from "../../harness/layout.ts";
+import { earlierRelease } from "../../harness/programs.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
+
+const FOUNDERS = [0, 1, 2];
+const PAIR = { key: btoa("key"), value: btoa("value") };
+
+interface ListedMember {
+  readonly ID: string;
+  readonly name?: string;
+  readonly isLearner?: boolean;
+}
+
+/** Starts members with --auto-join and a pattern. Member n has its peer port at 127.0.0.1n. */
+function launch(
+  cluster: Deployment,
+  ids: readonly number[],
+  order: readonly string[] = [],
+  more: LaunchOptions = {},
+): void {
+  const urlOf = (n: number | string): string => `http://127.0.0.1${n}:${cluster.basePort}`;
+  for (const n of ids) {
+    const own = [`--listen-peer-urls=${urlOf(n)}`, `--initial-advertise-peer-urls=${urlOf(n)}`];
+    cluster.launch(n, {
+      flags: ["--auto-join", `--initial-cluster=m{n}=${urlOf("{n}")}`, ...own, ...order],
+      ...more,
+    });
+  }
+}
+
+async function membersAt(cluster: Deployment, n: number): Promise<readonly ListedMember[]> {
+  return ((await cluster.call(n, "cluster/member/list", {})) as { members: ListedMember[] }).members;
+}
+
+/** Resolves when all members vote, and have the key. */
+async function create(cluster: Deployment, ids: readonly number[]): Promise<void> {
+  launch(cluster, ids);
+  await waitFor("a write", () => cluster.call(0, "kv/put", PAIR));
+  await waitFor("all members vote", async () => {
+    return (await membersAt(cluster, 0)).filter(({ isLearner }) => !isLearner).length === ids.length;
+  });
+  await expectOneCluster(cluster, ids);
+}
+
+async function expectOneCluster(cluster: Deployment, ids: readonly number[]): Promise<void> {
+  const clusterIds = new Set<string>();
+  for (const n of ids) {
+    const answer = await waitFor(`m${n} serves`, () => cluster.call(n, "kv/range", { key: PAIR.key }));
+    expect(answer).toMatchObject({ kvs: [PAIR] });
+    clusterIds.add((answer as { header: { cluster_id: string } }).header.cluster_id);
+  }
+  expect(clusterIds.size).toBe(1);
+}
+
+async function loseDisks(cluster: Deployment, ids: readonly number[]): Promise<void> {
+  await cluster.kill(ids);
+  for (const n of ids) rmSync(cluster.dataDirectory(n), { recursive: true });
+}
+
+function logged(cluster: Deployment, n: number, pattern: RegExp): Promise<string> {
+  return waitFor(`m${n} logs ${pattern}`, () => pattern.exec(cluster.process(n).output())?.[0]);
+}
+
+async function printedOrder(cluster: Deployment, n: number): Promise<readonly string[]> {
+  const printed = await logged(cluster, n, /--replace-cluster [^"\\]+/);
+  return printed.replaceAll("'", "").split(" ");
+}
+
+longTest("B9: founders that have lost their disks wait for the survivor that the order names", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, [...FOUNDERS, 3, 4]);
+  await loseDisks(cluster, FOUNDERS);
+  const order = await printedOrder(cluster, 3);
+  await cluster.kill([3, 4]);
+  launch(cluster, FOUNDERS, order);
+  await logged(cluster, 0, /this member waits|ready to serve/);
+  launch(cluster, [3, 4], order);
+  await expectOneCluster(cluster, [...FOUNDERS, 3, 4]);
+});
+
+longTest("B9: members that are named as lost do not serve while the survivor restarts", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  await cluster.kill([0, 1]);
+  const order = await printedOrder(cluster, 2);
+  await cluster.kill([2]);
+  launch(cluster, [2], order);
+  await expectOneCluster(cluster, [2]);
+  await cluster.kill([2]);
+
+  launch(cluster, [0, 1], order);
+  for (const n of [0, 1]) await logged(cluster, n, /names this member as lost|ready to serve/);
+  await expect(cluster.call(0, "kv/put", PAIR, 3000)).rejects.toThrow();
+  launch(cluster, [2], order);
+  await expectOneCluster(cluster, FOUNDERS);
+});
+
+longTest("B9: a member that is cut off from a majority first advises to wait", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  // To m2, this looks like a partition.
+  for (const n of [0, 1]) cluster.pause(n);
+  const advice = await logged(cluster, 2, /has no leader\. .*m0\W+m1.*\n/);
+  expect(advice).not.toContain("--replace-cluster");
+  expect(advice).toMatch(/check them first/i);
+  for (const n of [0, 1]) cluster.resume(n);
+  await expectOneCluster(cluster, FOUNDERS);
+});
+
+longTest("P19: a member rejoins after all of the first five machines have been replaced", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, [...FOUNDERS, 5, 6, 7]);
+  for (const n of FOUNDERS) {
+    await cluster.stop([n]);
+    await waitFor(`m${n} is removed`, async () => {
+      const member = (await membersAt(cluster, 5)).find(({ name }) => name === `m${n}`);
+      return member === undefined || cluster.call(5, "cluster/member/remove", { ID: member.ID });
+    });
+  }
+  await loseDisks(cluster, [7]);
+  launch(cluster, [7]);
+  await expectOneCluster(cluster, [5, 6, 7]);
+});
+
+longTest("B9: the first printed flag is the whole order", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  await loseDisks(cluster, [0, 1]);
+  launch(cluster, [0, 1]);
+  const order = await printedOrder(cluster, 2);
+  await cluster.kill(FOUNDERS);
+  launch(cluster, FOUNDERS, order.slice(0, 2));
+  await expectOneCluster(cluster, FOUNDERS);
+});
+
+longTest("B6: of two machines, the survivor is forced a second time as `check` advises", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const peers = [0, 1];
+  const fencePeerAndFollowAdvice = async (): Promise<LaunchOptions> => {
+    await expectOneCluster(cluster, peers);
+    await loseDisks(cluster, [1]);
+    const { input: advice, 0: flags } = await waitFor("check advises a force", async () => {
+      const { stdout, stderr } = await cluster.run("check", "--address", cluster.address(0));
+      return /--force-new-cluster[^"]*/.exec(stdout + stderr);
+    });
+    await cluster.kill([0]);
+    const removal = /"(rm [^"]+)"/.exec(advice)?.[1];
+    // The operator's shell is not in the working directory of the member.
+    if (removal !== undefined) await $`sh -c ${removal}`.cwd(cluster.dataDirectory(0));
+    const forced = { peers, flags: flags.split(" ") };
+    cluster.launch(0, forced);
+    expect(await logged(cluster, 0, /forced a new cluster|--force-new-cluster is ignored/)).toStartWith(
+      "forced",
+    );
+    await expectOneCluster(cluster, [0]);
+    return forced;
+  };
+  await cluster.bootstrap(peers);
+  await waitFor("a write", () => cluster.call(0, "kv/put", PAIR));
+  const forced = await fencePeerAndFollowAdvice();
+
+  await cluster.call(0, "cluster/member/add", { peerURLs: [cluster.peerUrl(1)] });
+  await cluster.start(1, { peers, flags: ["--initial-cluster-state=existing"] });
+  await waitFor("m1 votes", async () => (await cluster.status(0)).members.every(({ voter }) => voter));
+  // A forgotten flag leaves the peer in the cluster.
+  await cluster.stop([0]);
+  await cluster.start(0, forced);
+  await fencePeerAndFollowAdvice();
+});
+
+longTest("B9: a survivor of release 0.5 sees the better log of a member that is named as lost", async () => {
+  const program = await earlierRelease("95f98a20");
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await create(cluster, FOUNDERS);
+  const clusterId = await logged(cluster, 0, /(?<=clusterId\W+)\w[\w-]+/);
+  await cluster.stop([0]);
+  await waitFor("a write without m0", () => cluster.call(1, "kv/put", PAIR));
+  await cluster.kill([1, 2]);
+  const order = [`--replace-cluster=${clusterId}`, "--survivor=m0:m1+m2"];
+  launch(cluster, [1], order);
+  await logged(cluster, 1, /names this member as lost/);
+  launch(cluster, [0], order, { program });
+  expect(await logged(cluster, 0, /more complete log|forced a new cluster/)).toBe("more complete log");
+});

@@ -1,0 +1,51 @@
+/** How real server processes start and end in unusual situations. */
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { rm } from "node:fs/promises";
+import { Deployment } from "../../harness/deployment.ts";
+import { PATIENT } from "../../harness/settings.ts";
+import { waitFor } from "../../harness/waiting.ts";
+
+let cluster: Deployment;
+
+beforeEach(async () => {
+  cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.startFrontend();
+});
+
+afterEach(() => cluster.close());
+
+test("F4: SIGTERM to the frontend during StartRaft also ends the servers that were just started", async () => {
+  const starting = cluster.frontend.call("StartRaft", { arg: 5 }, 30_000).catch(() => null);
+  await waitFor("a server runs", () => cluster.pids(0).length === 1);
+  expect(await cluster.stopFrontend("SIGTERM")).toBe(0);
+  await starting;
+  expect([0, 1, 2, 3, 4].flatMap((id) => cluster.pids(id))).toEqual([]);
+});
+
+test("F1, P10: a server started by hand replaces a killed one, and keeps other processes off its files", async () => {
+  await cluster.startRaft(1);
+  await cluster.put("k", "v");
+  await cluster.kill([0]);
+  expect(await cluster.tryStart(0)).toBeNull();
+  const pids = cluster.pids(0);
+  expect((await cluster.startServer(0)).error).toBe("");
+  expect(cluster.pids(0)).toEqual(pids);
+  expect(await cluster.get("k")).toBe("v");
+
+  const { code, output } = await cluster.launch(0).ended;
+  expect([code, output]).toEqual([1, expect.stringContaining("another process")]);
+});
+
+test("P5: a server whose files are deleted acknowledges no more writes, ends, and names what is gone", async () => {
+  const server = cluster.launch(0, { peers: [0] });
+  await waitFor("a write succeeds", async () => (await cluster.putOn(0, "k", "1")).success);
+  await rm(cluster.stateDirectory, { recursive: true });
+  // A server may not notice for 5 ms.
+  await Bun.sleep(10);
+  const reply = await cluster.putOn(0, "k", "2").catch(() => ({ success: false }));
+  expect(reply.success).toBeFalse();
+  const { code, output } = await server.ended;
+  expect(code).not.toBe(0);
+  // The check of the directories (P16) and the sync of the log race to notice it.
+  expect(output).toMatch(/raft_state(\/server_0(\/log-0000000000000001\.bin)?)? was deleted/);
+});

@@ -1,0 +1,66 @@
+/** Snapshots of real servers: taken, sent to a follower, and read after a restart. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { encodeText } from "../../../src/base/text.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../../harness/settings.ts";
+import { SteadyLoad } from "../../harness/steady-load.ts";
+import { waitFor } from "../../harness/waiting.ts";
+
+const ODD_TEXTS = [
+  "__proto__",
+  "a\0b",
+  "line\nbreak\r\n\u2028",
+  `"quotes" and \\`,
+  "\ud800 alone",
+  "],[",
+  " ",
+];
+
+let cluster: Deployment;
+
+beforeAll(async () => {
+  cluster = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+});
+
+afterAll(() => cluster.close());
+
+/** Sends a request that counts as the same one whenever it is sent again. */
+async function putOnce(value: string): Promise<void> {
+  const request = { key: encodeText("once"), value: encodeText(value), clientId: 7, requestId: 8 };
+  expect((await cluster.frontend.call("Put", request, 30_000)).error).toBe("");
+}
+
+test("R7, S5, S6, I1: a follower that missed deleted log entries gets a snapshot while clients write", async () => {
+  const { id: leader, lastLogIndex } = await cluster.leader(3);
+  const follower = (leader + 1) % 3;
+  await cluster.kill([follower]);
+  for (const text of ODD_TEXTS) await cluster.put(text, text);
+  await putOnce("first");
+  await cluster.put("once", "later");
+  const clients = new SteadyLoad(cluster);
+  await waitFor("the leader has deleted the entries that the follower needs", async () => {
+    return (await cluster.leader(3)).firstLogIndex > lastLogIndex + ODD_TEXTS.length + 2;
+  });
+  expect((await cluster.startServer(follower)).error).toBe("");
+  await cluster.hasCaughtUp(follower, 3);
+  await clients.stop();
+  expect(clients.failures).toEqual([]);
+  await clients.checkOn([follower]);
+  expect((await cluster.status(follower)).snapshotIndex).toBeGreaterThan(lastLogIndex);
+  for (const text of ODD_TEXTS) expect(await cluster.getOn(follower, text)).toBe(text);
+});
+
+test("S1, S2, P8, C1: servers restart from a snapshot with all data and remember served requests", async () => {
+  await cluster.kill([0, 1, 2]);
+  const starts = await Promise.all([0, 1, 2].map((id) => cluster.startServer(id)));
+  expect(starts.map(({ error }) => error)).toEqual(["", "", ""]);
+  for (const id of [0, 1, 2]) {
+    await cluster.hasCaughtUp(id, 3);
+    expect((await cluster.status(id)).snapshotIndex).toBeGreaterThan(0);
+    for (const text of ODD_TEXTS) expect(await cluster.getOn(id, text)).toBe(text);
+  }
+  await putOnce("first");
+  expect(await cluster.get("once")).toBe("later");
+});

@@ -1,0 +1,39 @@
+/** Reads the examples of the manual. */
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { defined } from "../../../src/base/assert.ts";
+
+export const ROOT: string = join(import.meta.dir, "../../..");
+
+export interface Example {
+  /** On one line, without the prompt and the comment. */
+  readonly command: string;
+  /** The lines that the page shows below the command. */
+  readonly output: string;
+}
+
+export function readPage(path: string): string {
+  return readFileSync(join(ROOT, path), "utf8");
+}
+
+/** Returns the text from a heading to the next heading of any level. Throws if the page lacks the heading. */
+export function sectionOf(page: string, heading: string): string {
+  const section = page.split(/^#+ /m).find((each) => each.startsWith(`${heading}\n`));
+  return defined(section, `the page has the heading "${heading}"`);
+}
+
+/** Returns the code blocks that have this language; "" for those without one. */
+export function blocksIn(text: string, language: string): readonly string[] {
+  return Array.from(text.matchAll(/^ *```(\w*)\n(.*?)^ *```/gms))
+    .filter(([, found]) => found === language)
+    .map((match) => match[2] ?? "");
+}
+
+/** Returns the commands that follow a "$" prompt, in order. */
+export function commandsIn(text: string): readonly Example[] {
+  const examples = blocksIn(text, "").flatMap((block) => block.split(/^ *\$ /m).slice(1));
+  return examples.map((example) => {
+    const [line = "", ...output] = example.replaceAll(/\\\n */g, "").split("\n");
+    return { command: line.replace(/ +# .*/, ""), output: output.join("\n").trim() };
+  });
+}
