@@ -5,6 +5,7 @@ import { longTest } from "../long-test.ts";
 
 const SEEDS = {
   775922947: "a rebuild reads many small log files over a slow network",
+  910000537: "a vote request of a later term tells a member that its files are from before a rejoin",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",

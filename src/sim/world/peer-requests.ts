@@ -51,13 +51,17 @@ export class PeerRequests {
     const { checks } = this.#parts;
     const before = request.kind === "timeoutNow" ? node.status() : null;
     const answered = node.handleRequest(request);
+    // If a check below throws, an unhandled refusal would end the whole campaign.
+    answered.catch(() => {});
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.askedToTakeOver(request, before, after);
     // The core does not see a leader whose history the member has yet to accept (D5).
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
-    if (!this.#server.isStopping && !isKeptOut) checks.sawTerm(termOfRequest(request), after);
+    // A member that learns from the request that its files are outdated exits without adopting the term.
+    const isEnding = this.#server.isStopping || this.#server.node !== node;
+    if (!isEnding && !isKeptOut) checks.sawTerm(termOfRequest(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#answer(request, answered, reply);
