@@ -7,7 +7,9 @@ import { commandsPage } from "../src/release/commands-page.ts";
 const ROOT = join(import.meta.dir, "..");
 
 const USER_PAGES = ["README.md", "proto/README.md", "src/web/README.md", ...find("docs/*.md")];
-const ALL_PAGES = [...new Set([...USER_PAGES, ...find("{src,tests}/*.md"), "tests/bench/README.md"])];
+const ALL_PAGES = [
+  ...new Set([...USER_PAGES, ...find("src/**/*.md"), "tests/README.md", "tests/bench/README.md"]),
+];
 
 function find(pattern: string): readonly string[] {
   return [...new Bun.Glob(pattern).scanSync(ROOT)];
