@@ -5,7 +5,7 @@ import type { SimulationSettings } from "./settings.ts";
 export interface SimulationResult {
   readonly seed: number;
   readonly settings: SimulationSettings;
-  /** Identifies everything that happened. */
+  /** A hash of all events of the run. */
   readonly hash: string;
   readonly events: number;
   readonly virtualUs: number;
@@ -14,6 +14,6 @@ export interface SimulationResult {
   readonly operations: { readonly done: number; readonly unknown: number; readonly failed: number };
   readonly enabled: readonly FaultKind[];
   readonly faults: FaultCounter;
-  /** null: every property held. */
+  /** The violation that ended the run; null if every property held. */
   readonly violation: Violation | null;
 }

@@ -1,7 +1,7 @@
-/** Settings in words, and as the difference from other settings. */
+/** Describes simulation settings as text, and computes the difference between two sets of settings. */
 import { isResizingRun, networkFaultsOf, type SimulationSettings } from "./settings.ts";
 
-/** Returns a few lines for a person: sizes first, then the faults. */
+/** Returns a human-readable summary: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
     const faults = ["outages", ...settings.lifecycle].join(", ");

@@ -28,11 +28,14 @@ import {
 
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
 export interface SimulationSettings {
-  /** The faults of a lifecycle run, which uses only the sizes and latencies of the other settings. null: an engine run. */
+  /**
+   * The faults of a run with whole server processes, which uses only the sizes and latencies below; null to run the
+   * engine alone.
+   */
   readonly lifecycle: readonly LifecycleFault[] | null;
-  /** The members of the new cluster. */
+  /** The number of members with which the cluster is bootstrapped. */
   readonly servers: number;
-  /** More servers, which operators may add to the cluster. */
+  /** The number of extra servers that operators may add to the cluster. */
   readonly spares: number;
   readonly clients: number;
   readonly keys: number;
@@ -40,10 +43,10 @@ export interface SimulationSettings {
   readonly thinkTimeUs: number;
   /** The share of the writes that are batches of a few keys. */
   readonly batchShare: number;
-  /** The share of the other writes that compare the value first, and then the share that delete the key. */
+  /** The probability that a write through etcd's API is a compare-and-swap. `deleteShare` of the rest are deletes. */
   readonly swapShare: number;
   readonly deleteShare: number;
-  /** The share of what is left that puts a key without changing its value. */
+  /** The probability that a write which is neither a swap nor a delete puts a key with `ignore_value`. */
   readonly touchShare: number;
   /** How long random faults happen before everything is healed. */
   readonly faultPhaseUs: number;
@@ -61,21 +64,21 @@ export interface SimulationSettings {
   readonly maxBatchEntries: number;
   readonly maxInflight: number;
   readonly maxSegmentBytes: number;
-  /** See RaftOptions. */
+  /** How many bytes of applied log entries a leader keeps in memory for lagging followers. Older ones are read from disk. */
   readonly windowBytes: number;
-  /** The budget for old log files, in an engine run. */
+  /** How many bytes of compacted log files a leader may keep for lagging followers. Unused if `lifecycle` is set. */
   readonly heldBytes: number;
   readonly snapshot: SnapshotSettings;
   readonly store: StoreTuning;
   /** The index splits a leaf at this many keys. */
   readonly leafKeys: number;
-  /** Whether the store uses its methods for large data on small data. */
+  /** Whether size thresholds are lowered, so that small data exercises the code paths for large data. */
   readonly hasSmallThresholds: boolean;
   /** How long a step of a long write takes, at most. */
   readonly stepUs: number;
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
-  /** Takes the place of `history` from cluster version 2 on. */
+  /** The auto-compaction policy. If set, it replaces `history` from cluster version 2 on. */
   readonly retention: Retention | null;
   /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
   readonly watchers: number;
@@ -84,12 +87,12 @@ export interface SimulationSettings {
   readonly administrators: number;
   /** Clients that log in as users. With any, root enables authentication, and keeps changing their rights and limits. */
   readonly tenants: number;
-  /** Clients that take locks and stand in elections. */
+  /** The number of clients that use the Lock and Election services. */
   readonly contenders: number;
-  /** Clients that send every kind of operation on ranges of keys, and about how long their values can be. */
+  /** The number of clients that send random operations on key ranges, with values of up to about `maxValueBytes`. */
   readonly rangeClients: number;
   readonly maxValueBytes: number;
-  /** The time of leases runs so many times too fast. Only then do they live long enough to have it saved. */
+  /** The factor by which lease time is sped up, so that a short run can test the checkpoints of long TTLs. */
   readonly leaseSpeed: number;
   /** The number of frontends. The clients share them. */
   readonly frontends: number;
@@ -97,7 +100,7 @@ export interface SimulationSettings {
   readonly frontendRestart: number;
   /** How many requests, and how many calls of frontends, the servers remember to recognise retries. */
   readonly retryWindow: number;
-  /** By then all servers support more than cluster version 1. Most runs upgrade one after the other. */
+  /** The time by which all servers are upgraded from cluster version 1, usually one after the other. */
   readonly upgradeAtUs: number;
 }
 
@@ -137,7 +140,7 @@ interface SnapshotSettings {
 /** More calls than a run makes, so that servers forget none. */
 export const UNLIMITED_RETRY_WINDOW = 65_536;
 
-/** Longer than any run. */
+/** A time that no run reaches. */
 export const NEVER_US = 3_600_000_000;
 
 /** A server can be replaced from this cluster size on: the others are a majority without it. */
@@ -157,7 +160,7 @@ export function settingsOf(seed: number): SimulationSettings {
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
 }
 
-/** Returns nothing unless this is an outage run, whose members have names in their peer URLs. */
+/** Returns the enabled DNS, address and connection faults. With any of them, peer URLs use host names. */
 export function networkFaultsOf({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
   return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
 }
@@ -254,7 +257,7 @@ export function engineSettingsOf(seed: number): SimulationSettings {
   };
 }
 
-/** A cluster whose servers support the latest version from the start begins there. */
+/** Returns the cluster version at bootstrap: the latest, unless the run simulates an upgrade. */
 export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly firstVersion?: number } {
   return upgradeAtUs === 0 ? { firstVersion: SUPPORTED_VERSION } : {};
 }

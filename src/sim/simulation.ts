@@ -9,7 +9,7 @@
  *
  * The properties in checks/ are checked after every event. The first violation ends the run.
  *
- * Every fourth seed is a run of another kind, which lifecycle/lifecycle.ts describes.
+ * Some seeds run whole server processes instead: see `settingsOf` and lifecycle/lifecycle.ts.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../base/assert.ts";
@@ -43,9 +43,9 @@ import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
 import { awaitLatentDamage } from "./faults/damage/latent-damage.ts";
 
-/** No run needs nearly as many. */
+/** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 3_000_000;
-/** No client grants nearly as many. */
+/** The size of each client's range of lease ids, far more than it can use. */
 const MAX_LEASES = 1_000_000;
 
 export interface SimulationOptions {
@@ -58,7 +58,7 @@ export interface SimulationOptions {
   readonly onStep?: (cluster: SimCluster) => void;
 }
 
-/** Each is as likely as it is frequent here. */
+/** The client kinds that are safe with a small retry window. A kind is listed several times to make it more likely. */
 const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   "sameRequestId",
   "throughFrontend",
@@ -69,7 +69,7 @@ const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   "etcdThroughFrontend",
   "etcdThroughFrontend",
 ];
-/** With a small retry window, servers may forget a request id before the client retries. Frontends handle that. */
+/** All client kinds. "ownRequestIds" needs an unlimited retry window, or servers could forget an id before its retry. */
 const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   ...SMALL_WINDOW_CLIENT_KINDS,
   "ownRequestIds",
@@ -224,7 +224,7 @@ class Simulation {
 
   /** Runs events until `durationUs` have passed or `isDone` returns true. Returns whether it did. */
   #runUntil(durationUs: number, isDone: () => boolean): boolean {
-    // Targeted faults are injected between two calls, not by a scheduled action.
+    // Notify the observer now, because targeted faults change the cluster between calls of this method.
     this.#onStep?.(this.#cluster);
     const endUs = this.#timeline.nowUs + durationUs;
     while (this.#timeline.nowUs < endUs) {
@@ -279,7 +279,7 @@ class Simulation {
     throw new Violation("Linearizability", message);
   }
 
-  /** C1, C2: a write takes effect once at most, and never after a definite error, also if nobody has read it. */
+  /** Checks that each write took effect at most once, and never after a definite error, even if unread (rules C1, C2). */
   #checkWrites(): void {
     const { model } = this.#cluster.checks.stateMachine;
     for (const operation of this.#history.operations) {

@@ -1,4 +1,4 @@
-/** Trace events in words, for a person who looks for the cause of a violation. */
+/** Formats trace events as text, for debugging a violation. */
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { LogIndex } from "../engine/raft/entry.ts";
 import type { TraceEvent } from "./trace.ts";

@@ -19,7 +19,7 @@ export const PHASE = "phase";
 
 export class Trace {
   readonly #onEvent: ((event: TraceEvent) => void) | null;
-  // Signed, because the engine computes with larger integers as floating-point numbers.
+  // `| 0` keeps both halves of the hash signed 32-bit integers. JavaScriptCore would store larger ones as floats.
   #high = 0x811c9dc5 | 0;
   #low = 0x9e3779b9 | 0;
 

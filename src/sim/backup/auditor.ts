@@ -1,4 +1,4 @@
-/** Runs restores, and compares what they give with the true past. */
+/** Restores from archives, and compares the results with the states that the cluster really had. */
 import { sharedIndex } from "../../backup/archive/ancestry.ts";
 import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
@@ -18,9 +18,9 @@ import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween, TruePast, type TrueState } from "./true-past.ts";
 
 const MESSAGE_MS = 50;
-/** About what is written after a rollback. */
+/** Roughly the number of revisions that the workload writes after a rollback. */
 const RECENT_REVISIONS = 12;
-/** After a partition, an agent waits up to 30 s for the calls that were lost. */
+/** How long an archive may take to cover an idle period. After a partition, an agent waits up to 30 s for lost calls. */
 const NOTED_MS = 45_000;
 const NOTE_POLL_MS = 3500;
 const HARMED_OBJECTS = 4;
@@ -43,11 +43,11 @@ export class Auditor {
   async noteMoment(): Promise<void> {
     const state = await this.read(this.#site.machines[0]);
     if (state !== null) this.#moments.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
-    // A leader with a wrong clock stamps with that of a follower, which is behind by the time of a message.
+    // A leader with a wrong clock takes timestamps from a follower's clock, which lags by one message delay.
     await this.#site.sleep(MESSAGE_MS);
   }
 
-  /** Every restore gives a state that the cluster had at that revision or time, or refuses. */
+  /** Checks that every restore either refuses, or returns the state that the cluster had at that revision or time. */
   async checkRestores(archive: SimArchive): Promise<void> {
     const { random } = this.#site.environment;
     const reading = archive.frozen();
@@ -66,7 +66,7 @@ export class Auditor {
     ]);
   }
 
-  /** While an agent runs, a time after the last write becomes restorable (K3). No fault may be active, and no write in flight. */
+  /** Checks that a time after the last write becomes restorable (rule K3). No fault may be active, and no write in flight. */
   async checkQuietTime(archive: SimArchive): Promise<void> {
     const present = await this.read(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
@@ -82,7 +82,7 @@ export class Auditor {
     check("Green means proven", false, () => `${archive.name} does not cover the quiet time ${timeMs}`);
   }
 
-  /** Harms each of the newest objects in a copy of the archive, which no agent repairs before it is restored (K2). */
+  /** Checks restores after each recent object is damaged or deleted. Uses a copy, so that no agent repairs the object. */
   async checkHarmedCopies(archive: SimArchive): Promise<void> {
     const present = await this.read(this.#site.machines[0]);
     const latest = await this.#restore(archive.frozen(), null, null);
@@ -100,7 +100,7 @@ export class Auditor {
     }
   }
 
-  /** Copies parts of an archive with another history over copies of this one. No restore may join the two histories (K6). */
+  /** Adds log objects of another history to copies of the archive. No restore may join the two histories (rule K6). */
   async checkMixedCopies(archive: SimArchive, other: Objects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
     const present = await this.read(this.#site.machines[0]);
@@ -115,7 +115,7 @@ export class Auditor {
     }
   }
 
-  /** A revision that has other keys in another history needs the operator's choice (K3). */
+  /** Checks that a restore requires an explicit history if histories differ at `revision` (rule K3). */
   async #checkRevision(reading: ArchiveReading, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
     const chosen = await this.#restore(reading, null, point);
@@ -143,7 +143,7 @@ export class Auditor {
     }
   }
 
-  /** `undo --from` relies on the entries that an archive shares with the running cluster. */
+  /** Checks that the last entry shared by archive and cluster is really in the cluster's past. `undo --from` relies on it. */
   async #checkLineage(reading: ArchiveReading): Promise<void> {
     const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);

@@ -16,11 +16,11 @@ import { acceptLosses, runCheck } from "./check-command.ts";
 import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
 
-/** These keys are overwritten, so their names differ from those of Clients, whose values must stay. */
+/** The number of keys that the rounds overwrite. They are separate from the keys of `Clients`, which are written once. */
 const KEYS = 24;
 const FOREIGN_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
-/** Most guards of an archive are against these, so they are three times as likely. */
+/** Most safeguards of an archive protect against these faults, so they are injected three times as often. */
 const FREQUENT = ["allRolledBack", "archivesMixed", "clockJump"] as const;
 
 export class BackupRounds {
@@ -29,7 +29,7 @@ export class BackupRounds {
   readonly #clients: Clients;
   readonly #auditor: Auditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
-  /** Of wrong clocks, by host. */
+  /** The error of each wrong wall clock, by host. */
   readonly #offsetsMs = new Map<string, number>();
   #serial = 0;
 
@@ -46,7 +46,7 @@ export class BackupRounds {
     }
   }
 
-  /** Rejects with Violation. */
+  /** Runs the rounds. Rejects with Violation if a check fails. */
   async run(kinds: readonly BackupFault[], rounds: number): Promise<void> {
     const site = this.#site;
     const { random, faults } = site.environment;
@@ -78,7 +78,7 @@ export class BackupRounds {
     await this.#outliveAgent(this.#archives[0]);
   }
 
-  /** The agent ends for good, perhaps while it cannot upload or read, and the cluster writes on. */
+  /** Stops the backup agent permanently, perhaps while it cannot upload or read. Then writes more and checks restores. */
   async #outliveAgent(archive: SimArchive): Promise<void> {
     const [site, auditor] = [this.#site, this.#auditor];
     const { random } = site.environment;
@@ -115,7 +115,7 @@ export class BackupRounds {
     check("Check passes again", problems.length === 0, () => problems.join("\n"));
   }
 
-  /** Each returns its remedy, if it needs one. */
+  /** One function per kind of fault. Each injects the fault, and returns its remedy if it needs one. */
   readonly #faults: Readonly<
     Record<BackupFault, (archive: SimArchive) => Promise<Undo | void> | Undo | void>
   > = {
@@ -125,7 +125,7 @@ export class BackupRounds {
     archiveEmptied: (archive) => this.#harm(archive, () => archive.lose([...archive.store.objects.keys()])),
     deletesRefused: (archive) => changed(archive, "refusesDeletes", true),
     archiveFull: (archive) => {
-      // An agent that has no room for a base skips entries.
+      // An agent skips log entries if the archive has no free space for a base snapshot.
       archive.mayHaveGap = true;
       return changed(archive.store, "isFull", true);
     },
@@ -150,7 +150,7 @@ export class BackupRounds {
       return () => this.#restartAgent(archive, 0);
     },
     twoKeys: (archive) => {
-      // Alone, the agent with the other key would only be a change of keys.
+      // The fault needs two agents: a single agent with another encryption key would be an ordinary key rotation.
       if (archive.unattendedMs < Infinity) archive.startAgent();
       archive.startAgent(FOREIGN_KEY);
       return () => this.#restartAgent(archive, 0);
@@ -205,7 +205,7 @@ export class BackupRounds {
     },
   };
 
-  /** Puts older copies back at all members. The agent may return only when they have written more than they lost. */
+  /** Rolls all members back to older volume copies. Sometimes the agent stays down while they write a new history. */
   async #rollBack(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const copies = await copyVolumes(site, site.machines);
@@ -218,7 +218,7 @@ export class BackupRounds {
     if (isAway) archive.startAgent();
   }
 
-  /** The archive goes back together with the members, so two archives have different histories in the same folder. */
+  /** Rolls back the archive together with the members, so two archives have different histories in the same folder. */
   async #rollBackWithArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     const objects = archive.copyObjects();
@@ -251,7 +251,7 @@ export class BackupRounds {
     );
   }
 
-  /** Prefers recent objects, which the latest state needs. */
+  /** Applies `change` to a random object. Prefers recent objects, because restoring the latest state needs them. */
   #harm(archive: SimArchive, change: (name: string) => void): void {
     const { random } = this.#site.environment;
     const folder = random.pick(["/base/", "/log/", "/"]);
@@ -263,7 +263,7 @@ export class BackupRounds {
     archive.noteHarm();
   }
 
-  /** Each value is unique, so two histories have no state in common after they part. */
+  /** Writes a few keys. Each value is unique, so two histories have no state in common after they diverge. */
   async #write(): Promise<void> {
     const site = this.#site;
     const { random } = site.environment;

@@ -1,4 +1,4 @@
-/** Runs `raftkv check`, and compares its verdict with the true past. */
+/** Runs `raftkv check`, and compares its verdict with the states that the cluster really had. */
 import { archivesOf } from "../../health/archives.ts";
 import { compareAt } from "../../health/member-calls.ts";
 import { clusterProblems } from "../../health/problems.ts";
@@ -12,12 +12,15 @@ import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 
-/** For the ways of reports and statuses. */
+/** Allows for the network delay of agent reports and status responses. */
 const SLACK_MS = 500;
 const FORGET_MS = 2000;
 const SILENT_MS = 6000;
 
-/** Resolves to the problems of `check`, or else to the archives that are not proven since their last harm. Tests what it calls good. */
+/**
+ * Resolves to the problems that `check` reports, or else to the archives without a test restore since their last
+ * damage. If `check` passes, verifies that members and archives really are healthy.
+ */
 export async function runCheck(
   site: Site,
   auditor: Auditor,
@@ -31,7 +34,7 @@ export async function runCheck(
     members,
     trueTimeMs(site.environment.timeline),
     await compareAt(members, site.authenticator.asServer, site.clock),
-    // The crashes that the run has injected are reported for an hour.
+    // Ignore "crashing": `check` reports the injected crashes for an hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
   for (const { name, gaps } of archivesOf(members))

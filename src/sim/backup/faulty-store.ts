@@ -12,7 +12,7 @@ import { Random } from "../../base/random.ts";
 
 export type StoreOperation = "put" | "get" | "list" | "delete";
 
-/** `key`: see SimArchive.key. */
+/** The stored objects by name. `key` identifies the simulated encryption key. */
 export type Objects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
 
 /** Objects in memory, with faults that a seed decides. Without settings it has none. Wrap it in an EnvelopeStore for checksums. */
@@ -20,7 +20,7 @@ export class FaultyStore implements ObjectStore {
   readonly location = "fake";
   /** Tests may damage and remove objects here. */
   objects: Objects = new Map();
-  /** Such as "put a/b". */
+  /** A log of all calls, such as "put a/b". */
   readonly calls: string[] = [];
   /** The share of calls that fail. Half of the failed puts and deletes take effect, and a get may fail after some chunks. */
   failureRate = 0;

@@ -1,4 +1,4 @@
-/** Compares what `raftkv check` says about gaps with the objects of an archive (K7). */
+/** Checks that `raftkv check` reports exactly the gaps that an archive has (rule K7). */
 import type { Gap } from "../../backup/archive/catalogue.ts";
 import { markText } from "../../backup/archive/coverage-text.ts";
 import { archivesOf, archiveText } from "../../health/archives.ts";
@@ -10,11 +10,11 @@ import type { Auditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
 
-/** Four listings. It is less than the shortest kept period, so that a gap which is not reported cannot expire meanwhile. */
+/** The deadline for reporting a gap: four listings. It is below the shortest retention, so a gap cannot expire unreported. */
 const REPORTED_MS = 12_000;
 const PAUSE_MS = 1000;
 
-/** No fault may be active, and no write in flight. */
+/** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
 export async function checkGapReport(site: Site, auditor: Auditor, archive: SimArchive): Promise<void> {
   let mistake: string | null = null;
   const isRight = await site.until(async () => {

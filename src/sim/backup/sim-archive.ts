@@ -25,15 +25,15 @@ export class SimArchive {
   readonly store: FaultyStore;
   readonly unreadable: Set<string> = new Set();
   refusesDeletes = false;
-  /** Stands for the key of encryption, whose code runs on other threads. */
+  /** A number that simulates the encryption key, because real encryption runs on other threads. */
   key = 0;
-  /** When objects were last harmed. That counts from the next proof on. */
+  /** When objects were last damaged. `check` need not report the damage before the next test restore. */
   harmedMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
   unattendedMs = Infinity;
   /** Whether objects were removed or exchanged, or an agent has had to skip entries. */
   mayHaveGap = false;
-  /** The kept periods of the agents that run. */
+  /** The retention period of each running agent. */
   readonly keptMs: number[] = [];
   readonly #agents = new Map<Agent, SimProcess>();
   readonly #site: Site;
@@ -137,7 +137,7 @@ export class SimArchive {
     );
   }
 
-  /** The `latency` of a killed process never ends. */
+  /** Opens the store as an agent sees it. `latency` delays each call, and never resolves once the agent is killed. */
   #open(objects: FaultyStore, key: number, latency: () => Promise<void>): ObjectStore {
     const store = new EnvelopeStore(objects, null, Infinity);
     let volume = objects.objects;
@@ -157,7 +157,8 @@ export class SimArchive {
             const stored = objects.objects.get(name);
             if (stored === undefined || stored === former) return;
             stored.key ??= key;
-            // A proof with this key says nothing about the operator's key, whose agent learns of the object by a listing.
+            // A test restore with a foreign key does not count. The agent with the right key sees the object at its
+            // next listing.
             if (key !== this.key) this.noteHarm(LIST_EVERY_MS);
             this.unreadable.delete(name);
           });

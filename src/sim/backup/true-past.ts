@@ -9,13 +9,13 @@ import type { Environment } from "../environment.ts";
 export interface TrueState {
   readonly revision: number;
   readonly parent: TrueState | undefined;
-  /** When a member has last applied it, in virtual time. */
+  /** When a member last applied this state, in virtual time. */
   appliedMs: number;
 }
 
 export class TruePast {
   readonly #states = new Map<string, TrueState>([["1 ", { revision: 1, parent: undefined, appliedMs: 0 }]]);
-  /** By index and waypoint, which must identify a state (K5). */
+  /** The states by log index and lineage sample. That pair must identify one state (rule K5). */
   readonly #traced = new Map<string, TrueState>();
 
   /** Returns a state machine whose states are recorded. */

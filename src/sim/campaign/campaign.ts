@@ -58,7 +58,7 @@ async function explain(
 
 const TERMINAL_INTERVAL_MS = 200;
 const LOG_INTERVAL_MS = 10_000;
-/** Further violations are only counted. */
+/** The progress output names at most this many violations, and counts the rest. */
 const MAX_REPORTED_VIOLATIONS = 10;
 const ERASE_LINE = "\r\u001B[K";
 
@@ -89,7 +89,7 @@ class CampaignProgress {
       this.print(`seed ${seed} violates ${violation.property}`);
   }
 
-  /** Prints a line that stays. */
+  /** Prints a line that the progress line does not overwrite. */
   print(line: string): void {
     process.stderr.write(`${this.#isTerminal ? ERASE_LINE : ""}${line}\n`);
   }

@@ -47,7 +47,7 @@ export async function findSmallerRun(
   return smaller === null ? null : { ...smaller, attempts: found.attempts };
 }
 
-/** Returns lines for a person. */
+/** Returns a human-readable report of the failure. */
 export function describeFailure(failure: FailedRun, smaller: SmallerRun | null): readonly string[] {
   const { result } = failure.run;
   if (smaller === null) return [...describeViolation(failure), "", ...describeLastEvents(failure)];

@@ -11,7 +11,7 @@ interface Phase {
   readonly what: string;
 }
 
-/** A run together with its trace in words. */
+/** A run together with its trace as text. */
 export interface RecordedRun {
   readonly result: SimulationResult;
   readonly phases: readonly Phase[];

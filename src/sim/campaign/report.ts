@@ -17,7 +17,7 @@ export interface CampaignSummary {
   readonly seconds: number;
 }
 
-/** Of more failing seeds, only the number is reported. */
+/** The report lists at most this many failing seeds, and counts the rest. */
 const MAX_LISTED = 20;
 const RARE_PAIRS = 8;
 

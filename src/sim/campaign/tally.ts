@@ -7,7 +7,7 @@ import type { SimulationResult } from "../result.ts";
 /** What is kept of one run, in a form that can be sent between processes. */
 export interface SeedReport {
   readonly seed: number;
-  /** Identifies everything that happened. */
+  /** A hash of all events of the run. */
   readonly hash: string;
   readonly events: number;
   readonly virtualUs: number;
@@ -17,7 +17,7 @@ export interface SeedReport {
   readonly faults: Readonly<Partial<Record<FaultKind, number>>>;
   /** The faults that happened together. */
   readonly pairs: readonly FaultPair[];
-  /** null: every property held. */
+  /** The violated property; null if every property held. */
   readonly violation: { readonly property: Property; readonly message: string } | null;
   /** The hash of a second run of the same seed; null if there was none. */
   readonly replayHash: string | null;
@@ -42,14 +42,14 @@ export function seedReport(result: SimulationResult, replay: SimulationResult | 
 
 export interface FaultTotal {
   readonly kind: FaultKind;
-  /** How many seeds enabled it. */
+  /** How many seeds enabled this fault. */
   readonly seeds: number;
   readonly injected: number;
 }
 
 export interface PairTotal {
   readonly pair: FaultPair;
-  /** In how many seeds the two happened together. */
+  /** In how many seeds the two faults happened together. */
   readonly seeds: number;
 }
 

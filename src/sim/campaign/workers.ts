@@ -70,7 +70,7 @@ class SeedWorker {
   readonly #queue: Iterator<number>;
   readonly #options: WorkerPoolOptions;
   readonly #process: Bun.Subprocess<"pipe", "pipe", "inherit">;
-  /** The seeds that it has not reported yet. */
+  /** The seeds that were sent to the worker and are not reported yet. */
   #requested: readonly number[] = [];
 
   constructor(queue: Iterator<number>, options: WorkerPoolOptions) {

@@ -1,7 +1,10 @@
 /**
- * Every write is applied once, however often it is sent (C1). This predicts the result of each write from the log alone:
- * a repeated write must have no effect, and "expired" is allowed only when a server may have forgotten the call. Unlike
- * the servers, this model forgets nothing.
+ * Checks that every write is applied once, however often it is sent (rule C1). The result of each write is predicted
+ * from the log alone: a repeated write must have no effect, and "expired" is allowed only when a server may have
+ * forgotten the call. Unlike the servers, this model forgets nothing.
+ *
+ * Example with a retry window of 3: calls 1 to 5 of a frontend took effect, and all still await their responses. A
+ * retry of call 4 must be "repeated". A retry of call 2 may also be "expired", because three calls have followed it.
  */
 import { writesOf, type Command, type RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
@@ -42,11 +45,11 @@ export class AppliedOnce {
     return this.#writtenAt.get(value);
   }
 
-  /** The first server applied the command at `index`. Every command comes once, in log order. */
+  /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
   applied(index: LogIndex, command: Command, { kind }: CommandResult): void {
-    // A refused command took its only turn, too.
+    // A refused command counts as applied, because a retry of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
-    // The ids of a client do not count for a write that an alarm refuses: its retry must take effect.
+    // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
     const allowed = this.allowedResults(kind === "refused" ? { ...command, request: null } : command, result);
     check("Applied once", allowed.includes(result), () => {
       return `entry ${index} (${describeCommand(command)}) was ${result}, not ${allowed.join(" or ")}`;

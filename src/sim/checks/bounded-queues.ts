@@ -1,4 +1,4 @@
-/** The limits on what one server sends to another: the size of a message, and the number of messages in flight (I4). */
+/** Checks the limits on traffic between servers: message size, and the number of messages in flight (rule I4). */
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -18,7 +18,7 @@ export class BoundedQueues {
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
   readonly #inFlight = new Map<string, number>();
   #peers: Configuration = [];
-  /** How often each peer was removed or has begun again. The leader then gives it a new window, so messages from before do not count. */
+  /** How often each peer was removed or got a new incarnation. The leader then resets the peer's in-flight window. */
   readonly #removals = new Map<MemberId, number>();
 
   constructor(
@@ -70,12 +70,12 @@ export class BoundedQueues {
     }
   }
 
-  /** Returns what the request counts against, or null. */
+  /** Returns the in-flight window that limits the request, or null. */
   #windowOf(to: MemberId, request: PeerRequest): Window | null {
     if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
-    // One more than the window: a probe.
+    // The leader may send one probe in addition to `maxInflight` messages.
     return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 + pipelined };
   }
 

@@ -44,13 +44,13 @@ interface CheckOptions {
   readonly initial: Configuration;
   readonly retryWindow: number;
   readonly leaseSpeed: number;
-  /** See Identity. */
+  /** The cluster version with which the cluster was bootstrapped. */
   readonly firstVersion?: number;
 }
 
 export class Checks {
   readonly committed = new CommittedLog();
-  /** By server id. */
+  /** The expected disk content of each server, by id. */
   readonly #disks: ExpectedDisk[] = [];
   readonly diskOf = (id: MemberId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
@@ -82,7 +82,7 @@ export class Checks {
     this.membershipAnswers = new MembershipAnswers(this.committed, this.configurations);
   }
 
-  /** Server `id` starts with what it recovered. `damaged`: its files were damaged since it last ran. */
+  /** Checks the state that server `id` recovered at its start. `damaged`: its files were damaged since it last ran. */
   started(id: MemberId, recovered: Recovered, damaged: boolean): void {
     this.#statuses.delete(id);
     this.elections.started(id);
@@ -109,7 +109,10 @@ export class Checks {
     return "rebuilt";
   }
 
-  /** P17: server `id` need not abstain after a cut if every leader needs the vote of one other server, which has all committed entries. */
+  /**
+   * Returns whether every leader needs the vote of one other server, which has all committed entries. Server `id` may
+   * then keep voting after it has lost the end of its log (rule P17).
+   */
   #isVouchedFor(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
     if (other === undefined || more.length > 0 || this.configurations.votersOf(id).length > 2) return false;
@@ -132,13 +135,13 @@ export class Checks {
     this.#disks[id] = new ExpectedDisk(hardState);
   }
 
-  /** Server `id` writes or installs a snapshot at this position, with these members. */
+  /** Checks the position and the members of a snapshot that server `id` writes or installs. */
   snapshotContains(id: MemberId, position: SnapshotPosition, members: Configuration): void {
     this.stateMachine.checkPosition(id, position);
     this.#membership.checkSnapshot(id, position.index, members);
   }
 
-  /** The store of server `id` begins to write. */
+  /** Called when the storage of server `id` begins a write. */
   persisting(id: MemberId, persist: Persist, node: ObservedNode): void {
     this.elections.persisting(id, persist.hardState);
     this.diskOf(id).persisting(persist);
@@ -153,7 +156,7 @@ export class Checks {
     if (request.kind === "requestVote") this.elections.voting(id, request, id);
   }
 
-  /** Server `id`, now in `currentTerm`, replies to a request. */
+  /** Checks that the vote or the entries that a reply of server `id` acknowledges are durable. */
   replying(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       if (reply.voteGranted) this.elections.voting(id, request, request.candidateId);
@@ -171,14 +174,14 @@ export class Checks {
     }
   }
 
-  /** E5: server `id` has handled a message of this term, and must not stay in an earlier one. */
+  /** Checks that a server which has handled a message of `term` is no longer in an earlier term (rule E5). */
   sawTerm(term: Term, { id, currentTerm }: RaftStatus): void {
     check("Server invariants", currentTerm >= term, () => {
       return `server ${id} got a message of term ${term} and stays in term ${currentTerm}`;
     });
   }
 
-  /** Something ran in a server. Returns its status. */
+  /** Checks a server's invariants after each of its events, and returns its status. */
   stepped(node: ObservedNode): RaftStatus {
     const status = node.status();
     const before = this.#statuses.get(status.id);
@@ -214,7 +217,7 @@ export class Checks {
     this.#membership.stepped(before, status);
   }
 
-  /** S7: server `id` has read an entry from a log file, for a follower, an archive or its own state. */
+  /** Checks that an entry which server `id` has read from a log file is the committed one (rule S7). */
   readFromDisk(id: MemberId, entry: Entry): void {
     const known = this.committed.entryAt(entry.index);
     check("Log Matching", known?.term === entry.term && isSameEntry(known, entry), () => {
@@ -250,13 +253,13 @@ export class Checks {
     this.#durability.committed(id, entry, this.configurations.votersOf(id));
   }
 
-  /** A server begins to apply a command. Its effects may show from now on. */
+  /** Called when a server begins to apply a command. Clients may see its effects from now on. */
   beginning(index: LogIndex, command: Command): void {
     const { now } = this.leases;
     if (this.stateMachine.beginning(index, command)) this.leases.applied(command, now);
   }
 
-  /** Server `id` applied a command. */
+  /** Checks the result of a command that server `id` has applied. */
   applied(id: MemberId, index: LogIndex, command: Command, result: CommandResult): void {
     this.beginning(index, command);
     const isFirst = this.stateMachine.applied(id, index, command, result);

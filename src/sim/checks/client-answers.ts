@@ -1,4 +1,4 @@
-/** What servers answer to clients: a write only when it is committed, a read only with everything acknowledged before. */
+/** Checks responses to clients: a write is acknowledged only once committed, and a read sees all acknowledged writes. */
 import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
@@ -30,7 +30,8 @@ export class ClientAnswers {
       check("Committed before acknowledged", index !== undefined, () => {
         return `a client is told that ${key} = ${value} is written, but no server has applied it`;
       });
-      // A client may have written it at the next leader meanwhile. A deposed leader does not know that.
+      // A retry may have committed the write through the next leader. A deposed leader must not acknowledge it before
+      // applying it.
       check("Committed before acknowledged", (index ?? 0) <= appliedIndex, () => {
         return `server ${id} reports that ${key} = ${value} is written, which is entry ${index}, but has applied only ${appliedIndex}`;
       });
@@ -52,7 +53,10 @@ export class ClientAnswers {
     };
   }
 
-  /** L1 to L4: server `id` answers a read. `acknowledgedBefore` is `acknowledgedIndex` when the read arrived. */
+  /**
+   * Checks that a read sees every write acknowledged before it arrived (rules L1 to L4). `acknowledgedBefore` is the
+   * value of `acknowledgedIndex` at that time.
+   */
   answeringRead(id: MemberId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
     check("Linearizable reads", appliedIndex >= acknowledgedBefore, () => {
       return `server ${id} answers a read with the state after entry ${appliedIndex}; entry ${acknowledgedBefore} was acknowledged before the read`;

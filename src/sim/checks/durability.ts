@@ -1,4 +1,4 @@
-/** What a server acknowledges is durable there (R9), and what a leader commits is durable on a majority. */
+/** Checks that acknowledged entries are durable on their server (rule R9), and committed entries on a majority. */
 import type { Entry, MemberId } from "../../engine/raft/entry.ts";
 import { hasMajority } from "../../engine/raft/quorum.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
@@ -16,7 +16,7 @@ export class DurabilityRules {
   }
 
   /**
-   * Server `id` tells a leader that it has everything up to `last`. `isStale`: the server entered a later term in the turn
+   * Checks that the position which server `id` acknowledges is durable. `isStale`: the server entered a later term in the turn
    * that sends the reply, and may have truncated the entries. The reply is as harmless as one that was delayed.
    */
   acknowledging(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
@@ -33,7 +33,7 @@ export class DurabilityRules {
     });
   }
 
-  /** Server `id` is the first to commit `entry`. */
+  /** Checks that an entry is durable on a majority when server `id` is the first to commit it. */
   committed(id: MemberId, { index, term }: Entry, voters: readonly MemberId[]): void {
     const holders = voters.filter((voter) => this.#diskOf(voter).heldOnAnyDisk(index, term));
     check("Durable on a majority before committed", hasMajority(voters, new Set(holders)), () => {

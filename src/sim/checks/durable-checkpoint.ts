@@ -8,7 +8,7 @@ import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { Violation } from "./violation.ts";
 
-/** Resolves to the state in the checkpoint; null if the server has none. Rejects with a Violation if it is incomplete (G1). */
+/** Resolves to the state in the checkpoint; null if the server has none. Rejects with a Violation if it is incomplete (rule G1). */
 export async function readCheckpoint(
   fs: FileSystem,
   { stateFile, directory }: ServerFiles,

@@ -20,7 +20,7 @@ const UNKNOWN_TERM: Term = 0;
 
 /**
  * What the disk of one server must hold at least, derived from what its store was asked to write and has reported as
- * durable. The files are not read, so this shows a store that reports too much.
+ * durable. The files are not read, so the checks catch a store that reports writes as durable too early.
  */
 export class ExpectedDisk {
   #terms: Term[] = [];
@@ -74,7 +74,7 @@ export class ExpectedDisk {
 
   /**
    * Returns whether the entry is durable or was on a disk that was lost. The leader may have counted it there, and the
-   * server takes part in no election until it has caught up (P9).
+   * server takes part in no election until it has caught up (rule P9).
    */
   heldOnAnyDisk(index: LogIndex, term: Term): boolean {
     return this.holds(index, term) || this.#lostDisks.some((lost) => holds(lost, index, term));
@@ -100,7 +100,7 @@ export class ExpectedDisk {
     this.#hardState = hardState ?? this.#hardState;
     this.#installing = null;
     for (const write of writes) this.#apply(write);
-    // After all writes: an entry that the same group appends and truncates is never durable.
+    // Record durable entries only after all writes: an entry that one batch appends and truncates is never durable.
     for (const write of writes) {
       if (write.kind === "append") for (const entry of write.entries) this.#remember(entry);
     }
@@ -164,7 +164,7 @@ export class ExpectedDisk {
   }
 
   /**
-   * Checks that a start finds everything that was durable, with no gap between snapshot and log (P1, S1, S2). If the files
+   * Checks that a start finds everything that was durable, with no gap between snapshot and log (rules P1, S1, S2). If the files
    * were damaged, the newest snapshot may be missing, as long as the log holds all its entries.
    */
   checkRecovery({ hardState, snapshot, log }: Recovered, damaged: boolean): void {
@@ -208,7 +208,7 @@ export class ExpectedDisk {
     this.#lostDisks = [...this.#lostDisks, { terms: [...this.#terms], snapshotIndex: this.#snapshotIndex }];
   }
 
-  /** The damaged files were rebuilt (P14). The term may have risen, and a snapshot may have replaced a log that contradicts it. */
+  /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
     // A term or vote that was only requested has not left the server, and may be gone.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
@@ -217,7 +217,10 @@ export class ExpectedDisk {
     if ((this.termAt(index) || term) !== term) this.#installing = index;
   }
 
-  /** P17: unless another voter vouches for it, a server may cut off a damaged end only if it abstains until its log is as up to date as it was. */
+  /**
+   * Returns whether the server abstains from elections until its log is as up to date as before. That allows it to
+   * truncate a damaged log tail (rule P17).
+   */
   #abstainsForEnd({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
     // A server that has joined or rejoined waits for a committed index, or for an entry of a later term.

@@ -23,7 +23,7 @@ export class ExpectedEvents {
   readonly #model: StoreModel;
   readonly #filter: WatchFilter;
   #start: Revision;
-  /** The place of the first change that may be missing. */
+  /** The index, in the model's history, of the first change that the watch may not have received. */
   #place = 0;
 
   constructor(model: StoreModel, filter: WatchFilter, startRevision: Revision) {
@@ -37,7 +37,7 @@ export class ExpectedEvents {
     return this.#start;
   }
 
-  /** Whether nothing is missing at present. */
+  /** Whether the watch has received all of its events so far. */
   get isComplete(): boolean {
     return this.#next() === null;
   }
@@ -69,7 +69,7 @@ export class ExpectedEvents {
     this.#start = revision + 1;
   }
 
-  /** The watch continues later: what comes before `revision` was compacted. */
+  /** Checks a "compacted" response, and expects events from `revision` on. */
   compacted(revision: Revision): void {
     const { compactedRevision } = this.#model;
     check("Watches", this.#start < revision && revision <= compactedRevision, () => {

@@ -1,4 +1,7 @@
-/** A lease lives as long as its client was promised, whatever happens to the leader. Servers tell the truth about its time and keys. */
+/**
+ * Checks that no lease expires before its promised TTL, even across leader changes, and that reported TTLs and keys are
+ * right.
+ */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
@@ -9,7 +12,7 @@ import { check } from "./violation.ts";
 /** The clock of a leader may run 10 % fast. */
 const MAX_CLOCK_RATE = 1.1;
 
-/** When something happened. */
+/** A point in the run, as virtual time and as revision. */
 export interface Moment {
   readonly atUs: number;
   readonly revision: Revision;
@@ -19,26 +22,26 @@ export interface Moment {
 interface Life {
   readonly ttlSeconds: number;
   readonly granted: Moment;
-  /** It must not expire before. */
+  /** The earliest time at which the lease may expire. */
   promisedUs: number;
   /** The earlier values of `promisedUs`, and when a renewal has replaced each. */
   readonly formerPromises: { readonly promisedUs: number; readonly replacedUs: number }[];
-  /** The revision is that before its keys were deleted. */
+  /** When the lease ended, with the revision before its keys were deleted; null while it exists. */
   ended: (Moment & { readonly hasExpired: boolean }) | null;
 }
 
 export interface TimeToLive {
-  /** -1: the lease does not exist. */
+  /** The remaining TTL; -1 if the lease does not exist. */
   readonly seconds: number;
   readonly ttlSeconds: number;
-  /** null: the client has not asked for them. */
+  /** The attached keys; null if the client did not ask for them. */
   readonly keys: readonly ByteString[] | null;
 }
 
 export class LeaseTimes {
   readonly #timeline: Timeline;
   readonly #model: StoreModel;
-  /** The shortest time that a leader takes for a second of a lease. */
+  /** The shortest virtual time in which a leader may count down one second of TTL. */
   readonly #secondUs: number;
   readonly #lives = new Map<LeaseId, Life[]>();
 
@@ -52,7 +55,7 @@ export class LeaseTimes {
     return { atUs: this.#timeline.nowUs, revision: this.#model.revision };
   }
 
-  /** A command has taken effect. It was begun at `moment`. */
+  /** Records a lease grant or revocation that a server began to apply at `moment`. */
   applied(command: Command, moment: Moment): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
@@ -64,12 +67,12 @@ export class LeaseTimes {
     }
     const life = command.kind === "revokeLease" ? this.#livesOf(command.lease).at(-1) : undefined;
     if (command.kind !== "revokeLease" || life === undefined) return;
-    // The revocations of clients are routed.
+    // A client's revocation carries routing ids. A revocation without them is an expiry by the leader.
     life.ended = { ...moment, hasExpired: command.routed === null };
     this.#checkExpiry(command.lease, life);
   }
 
-  /** A client gets the answer to a renewal. 0 seconds: the lease has ended. */
+  /** Checks a LeaseKeepAlive response. `seconds` is 0 if the lease has ended. */
   renewed(lease: LeaseId, seconds: number, sent: Moment): void {
     if (seconds === 0) return this.#checkLeft(lease, 0, sent, "cannot be renewed");
     const [life, ...others] = this.#livesSince(lease, sent, seconds);
@@ -81,11 +84,11 @@ export class LeaseTimes {
     if (life === undefined || others.length > 0) return;
     life.formerPromises.push({ promisedUs: life.promisedUs, replacedUs: this.#timeline.nowUs });
     life.promisedUs = Math.max(life.promisedUs, sent.atUs + seconds * this.#secondUs);
-    // The answer may have taken longer than the expiry.
+    // The lease may have expired while the response was in transit, so check that expiry against the new deadline.
     this.#checkExpiry(lease, life);
   }
 
-  /** A client gets the answer of LeaseTimeToLive. */
+  /** Checks a LeaseTimeToLive response. */
   told(lease: LeaseId, { seconds, ttlSeconds, keys }: TimeToLive, sent: Moment): void {
     const what = `is said to have ${seconds} of ${ttlSeconds} s left`;
     const isPossible =
@@ -93,7 +96,7 @@ export class LeaseTimes {
         ? this.#lifeThroughout(lease, sent) === null
         : seconds <= ttlSeconds && this.#livesSince(lease, sent, ttlSeconds).length > 0;
     check("Leases", isPossible, () => `lease ${lease} ${what}, which it never had during the call`);
-    // Servers round down.
+    // Allow one second more, because servers round the remaining TTL down.
     this.#checkLeft(lease, seconds + 1, sent, what);
     if (keys === null) return;
     const { history, revision } = this.#model;
@@ -107,7 +110,7 @@ export class LeaseTimes {
     check("Leases", isRight, () => `lease ${lease} is said to have the keys [${keys}], and has [${sets[0]}]`);
   }
 
-  /** A client gets the answer of LeaseLeases, from a server at this revision. */
+  /** Checks a LeaseLeases response from a server at `revision`. */
   listed(leases: readonly LeaseId[], revision: Revision): void {
     for (const lease of new Set([...leases, ...this.#lives.keys()])) {
       const spans = this.#livesOf(lease).map(
@@ -128,7 +131,7 @@ export class LeaseTimes {
     return this.#lives.get(lease) ?? [];
   }
 
-  /** Returns the lives with this TTL that a call may have met. */
+  /** Returns the grants of this lease id and TTL that existed during a call sent at `sent`. */
   #livesSince(lease: LeaseId, sent: Moment, seconds: number): readonly Life[] {
     return this.#livesOf(lease).filter(
       ({ ttlSeconds, ended }) => ttlSeconds === seconds && (ended === null || ended.atUs >= sent.atUs),

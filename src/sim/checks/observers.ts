@@ -27,9 +27,9 @@ import { check } from "./violation.ts";
 export class ObservedMachine extends KvStateMachine {
   readonly #id: MemberId;
   readonly #checks: Checks;
-  /** How often a snapshot has replaced the state, or readers had to give up their pins (W8). */
+  /** How often a snapshot has replaced the state, or readers lost the revisions that they had pinned against compaction. */
   setbacks = 0;
-  /** The command that takes more steps. */
+  /** The command that is being applied over several steps, if any. */
   #begun: Command | null = null;
 
   readonly #faults: FaultCounter;
@@ -58,7 +58,7 @@ export class ObservedMachine extends KvStateMachine {
     return null;
   }
 
-  /** G8: between the steps of an entry, readers see the revision before it. */
+  /** Checks that readers see the previous revision while an entry is only partly applied (rule G8). */
   #checkUnchanged(revision: Revision): void {
     const { store } = this;
     const seen = [...store.versionsAt(ALL_KEYS, store.revision)].filter((version) => version !== null).length;
@@ -122,7 +122,7 @@ export class ObservedMachine extends KvStateMachine {
   }
 }
 
-/** The digest of every snapshot would double the cost of a run, so only one of this many gets it. */
+/** Only one snapshot in this many is compared by digest. Comparing all would double the cost of a run. */
 const SNAPSHOTS_PER_CHECK = 8;
 
 export interface StorageObserver {
@@ -265,7 +265,7 @@ function stateOf({ index }: SnapshotPosition, sections: readonly string[]): KvSt
 
 export interface ObservedServer {
   readonly id: MemberId;
-  /** null: the server is not running. */
+  /** The server's Raft node; null while the server is down. */
   readonly node: ObservedNode | null;
   /** The node no longer handles messages. */
   readonly isStopping: boolean;
@@ -317,7 +317,7 @@ function termOf(reply: PeerReply | null): Term {
       // A granted pre-vote has the term that was asked about, which no server has entered yet.
       return reply.voteGranted ? 0 : reply.term;
     default:
-      // The core gets the reply to a snapshot chunk a little later.
+      // Other replies force no term at once: the Raft core handles the reply to a snapshot chunk asynchronously.
       return 0;
   }
 }

@@ -1,4 +1,7 @@
-/** Every member has the time and the author of each revision that the log gives it, and times follow only large steps back (H1 to H3, H5). */
+/**
+ * Checks stamps, the time and author of each revision. They must match the log on every member, and time may go
+ * backwards only after a large clock correction (rules H1 to H3, H5).
+ */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
@@ -6,9 +9,9 @@ import type { StoredStamp } from "../../engine/kv/store/stamp-block.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
 
-/** When a run begins. Right clocks stay within a day of it. */
+/** The wall-clock time at which a run begins. Correct clocks stay within a day of it. */
 export const FIRST_TIME_MS = 1_800_000_000_000;
-/** Where all clocks jump together. */
+/** The wrong times to which all clocks may jump together: five years ahead, or 1970. */
 export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000];
 const DAY_MS = 86_400_000;
 
@@ -50,7 +53,7 @@ export class StampCheck {
     this.#checkRevision(id, store, store.revision);
   }
 
-  /** Server `id` has this store in a checkpoint. `complete` has applied the log at least as far, and freed nothing. */
+  /** Checks the stamps in a checkpoint of server `id` against `complete`, a reference store that has discarded nothing. */
   saved(id: MemberId, store: RevisionStore, complete: RevisionStore): void {
     const { compactedRevision, revision, history, stamps } = store;
     const versions = [

@@ -33,7 +33,7 @@ export function stateDigest(
   ].join("-");
 }
 
-/** The order of the grants does not count: the files of etcd do not keep it. */
+/** Returns a digest of the leases that ignores their order, which etcd's files do not keep. */
 export function leasesDigest(leases: Leases): string {
   const lines = Array.from(leases.all(), (each) => `${each.id} ${each.ttlSeconds} ${each.remainingSeconds}`);
   return digestOf(lines.toSorted());
@@ -69,7 +69,7 @@ function keysDigest(store: RevisionStore): string {
   );
 }
 
-/** JSON escapes lone surrogates, which are all the same character in UTF-8. */
+/** Hashes the items as JSON, which keeps lone surrogates distinct. UTF-8 would map them all to one character. */
 function digestOf(items: Iterable<unknown>): string {
   return hash("sha256", JSON.stringify([...items]), "hex").slice(0, 16);
 }

@@ -28,7 +28,7 @@ export class StateMachineSafety {
   readonly #commands: (Command | null)[] = [];
   /** The revision and the compacted revision after each entry; the first are those of the empty state. */
   readonly #revisions: string[] = [];
-  /** Each has stopped at an entry whose state was compared. The one that is furthest comes first. */
+  /** Reference state machines, each stopped at an index whose state was compared, by descending index. */
   readonly #replays: KvStateMachine[] = [];
   readonly #applied = new Map<LogIndex, Applied>();
   readonly #lostAnswers = new Set<LogIndex>();
@@ -66,7 +66,7 @@ export class StateMachineSafety {
     });
   }
 
-  /** Records that a server remembers no answer to an entry, because the answer has a lost value (G11). Other servers may remember it. */
+  /** Records that a server has cached no response for an entry, because a value in it is lost. Other servers may have one. */
   answerLost(index: LogIndex): void {
     this.#lostAnswers.add(index);
   }
@@ -76,7 +76,7 @@ export class StateMachineSafety {
     return stateDigest(state, this.#lostAnswers);
   }
 
-  /** Server `id` has this state, as its own snapshot or one that it installed says. */
+  /** Checks that a snapshot which server `id` took or installed equals the replay of the log. */
   checkState(id: MemberId, state: KvState): void {
     const index = state.appliedIndex;
     check("State Machine Safety", this.agreedDigest(state) === this.#digestAfter(index), () => {
@@ -84,7 +84,7 @@ export class StateMachineSafety {
     });
   }
 
-  /** Server `id` has this state in a durable checkpoint. The digest of the parts beside the keys is costly, and optional. */
+  /** Checks a durable checkpoint's keys and history against the model. `withDigest` adds a costly check of the whole state. */
   checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
     const isAtIndex = this.#revisions[index] === revisionsOf(state);
@@ -102,7 +102,7 @@ export class StateMachineSafety {
     this.#record(null);
   }
 
-  /** A server begins to apply a command. Returns whether it is the first one, and the command takes effect. */
+  /** Applies a command to the model when the first server begins it. Returns whether it was applied now and took effect. */
   beginning(index: LogIndex, command: Command): boolean {
     if (index !== this.#machine.appliedIndex + 1) return false;
     const { model } = this;
@@ -111,7 +111,7 @@ export class StateMachineSafety {
     const { kind } = this.#machine.apply(index, command);
     this.stamps.logged(index, command, version, this.#machine.revision === next ? next : null);
     this.#record(command);
-    // AppliedOnce judges which commands are new.
+    // Trust the result on whether the command is a retry: `AppliedOnce` checks that separately.
     const isNew = kind === "applied" || kind === "refused";
     const isRefused = isNew && typeof model.apply(index, command) === "string";
     const { store } = this.#machine;

@@ -1,4 +1,4 @@
-/** A store has the keys and the history of the model. */
+/** Compares a store's keys and history with those of the model. */
 import { firstWhere } from "../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";

@@ -1,8 +1,9 @@
 /**
- * F7: a member leaves no write waiting while it sends others. The client would only see a timeout, which faults explain as well.
+ * Checks that a member resends a timed-out write when it sends other writes (rule F7). Clients cannot check this: they
+ * would only see a timeout, which faults cause as well.
  *
- * An attempt is over when the link's timeout has passed. When a write that began after that is applied, the member has passed the entry of
- * that attempt, too, if there is one. So the write must go with the next that are sent.
+ * Example with a link timeout of 500 ms: write A is forwarded at 0 ms. Write B begins at 600 ms and is applied, so the
+ * member would have applied A too if A had reached the log. A must be resent with the next writes.
  */
 import type { Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -19,11 +20,14 @@ interface WriteObserver {
 interface Waiting {
   readonly deadlineMs: number;
   attemptMs: number;
-  /** Since the last attempt. */
+  /**
+   * What happened since the last attempt. "overtaken": a later write was applied. "leftBehind": others were then sent
+   * without it.
+   */
   state: "sent" | "overtaken" | "leftBehind";
 }
 
-/** Checks all later calls of `writes.write`. It knows an attempt by the question for the writer's rights. */
+/** Wraps `writes.write` with the check. It detects each attempt by its call of `writer.isAllowed`. */
 export function observeWrites(
   writes: Pick<WriteRouting, "write">,
   { id, clock, linkTimeoutMs, fail }: WriteObserver,

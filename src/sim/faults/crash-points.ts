@@ -6,7 +6,7 @@
 import type { FileOperation } from "../world/memory-file-system.ts";
 
 const EVENTS = ["becameCandidate", "becameLeader", "truncated", "compacted", "installed"] as const;
-/** Of the log and the state file. */
+/** The operations on the log and the state file at which a server may crash. */
 const FILE_STEPS = ["openAppend", "append.append", "append.truncate", "rename", "removeFile"] as const;
 const SNAPSHOT_STEPS = ["append.append", "append.sync", "rename", "removeFile"] as const;
 const SEGMENT_STEPS = ["openAppend", "append.append", "append.sync", "openRead", "removeFile"] as const;

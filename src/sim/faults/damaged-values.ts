@@ -6,13 +6,13 @@ import type { SimServer } from "../world/server.ts";
 import { areFilesValid, runNow, valueFilePaths } from "./file-damage.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** The rest between two passes of the scrubber, a pass, and a checkpoint. */
+/** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
 const REPAIR_US = 30_000_000;
 const LOOK_EVERY_US = 1_000_000;
 
 /**
- * G6, G7, G11: each of some values is damaged at all members but one, so that no member is whole. An entry compares them, and some
- * members start again. All must get the right values back without an operator.
+ * Damages several values, each at all members but one, so that no member is intact. Then a transaction compares the
+ * values, and some members restart. All must recover the values without an operator (rules G6, G7, G11).
  */
 export function damageValues(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;

@@ -10,14 +10,14 @@ export const RANDOM_FAULTS = [
   "oneWayPartition",
   /** Two servers cannot reach each other; all others reach both. */
   "partialPartition",
-  /** SIGTERM. */
+  /** A server is stopped with SIGTERM. */
   "stop",
-  /** SIGKILL. */
+  /** A server is killed with SIGKILL. */
   "kill",
   "powerLoss",
   /** All servers lose power at once. */
   "totalPowerLoss",
-  /** SIGSTOP, and SIGCONT later. */
+  /** A server gets SIGSTOP, and SIGCONT later. */
   "pause",
   /** A crash at the next critical moment, or a full disk if that is enabled; see crash-points.ts. */
   "crashPoint",
@@ -91,7 +91,7 @@ export const DISK_FAULTS = [
   "EMFILE",
   "ENOSPC",
 ] as const;
-/** The faults of lifecycle/mistakes.ts. Every lifecycle run has the outages. */
+/** The operator mistakes of lifecycle/mistakes.ts. Unlike these, `OUTAGES` are enabled in every lifecycle run. */
 export const MISTAKES = [
   "missingVolume",
   "emptiedVolume",
@@ -112,7 +112,7 @@ export const LIFECYCLE_FAULTS = [
   "majorityUnmounted",
   "startInterrupted",
 ] as const;
-/** The faults of backup/backup-rounds.ts. Any of them makes a lifecycle run a backup run, which has no others. */
+/** The faults of backup/backup-rounds.ts. If the settings enable one, the run tests backups and injects only these faults. */
 export const BACKUP_FAULTS = [
   "objectDamaged",
   "objectMissing",
@@ -168,9 +168,9 @@ export const TAKEOVER_FAULTS = [
   "fenceOutOfSight",
   "sourceLost",
 ] as const;
-/** Any of these makes a lifecycle run a standby run, which has no others. */
+/** If the settings enable one of these faults, the run tests a standby cluster and injects only these. */
 export const STANDBY_FAULTS = [...FOLLOW_FAULTS, ...TAKEOVER_FAULTS] as const;
-/** The faults of outages/network-faults.ts. Any of them makes a lifecycle run an outage run, which has no others. */
+/** The faults of outages/network-faults.ts. If the settings enable one, the run injects only these faults. */
 export const NETWORK_FAULTS = [
   "namesSilent",
   "namesSlow",
@@ -184,7 +184,7 @@ export const NETWORK_FAULTS = [
   "connectionsReset",
   "rebooted",
 ] as const;
-/** What a round of resizing/resizing-rounds.ts is about. */
+/** The main event of a round in resizing/resizing-rounds.ts. */
 export const RESIZING_EVENTS = [
   "resized",
   "scaledToZero",
@@ -197,7 +197,7 @@ export const RESIZING_EVENTS = [
   "majorityLost",
   "allVolumesLost",
 ] as const;
-/** Any of these makes a lifecycle run a resizing run, which has no others. */
+/** If the settings enable one of these faults, the run tests resizing and injects only these. */
 export const RESIZING_FAULTS = [
   ...RESIZING_EVENTS,
   "founderCrashed",
@@ -272,7 +272,7 @@ export const FAULT_KINDS = [
   "removedWhileDown",
   /** A server whose damaged files had been replaced was removed. */
   "replacedRemoved",
-  /** A change was made by a later leader than the change before it. */
+  /** Two consecutive membership changes were made in different terms. */
   "changeNextLeader",
   "transferDone",
   "transferFailed",

@@ -1,4 +1,4 @@
-/** Damage to the files of a server. It must notice that at its next start (P4, P7, P9), or while it runs (G6, G7). */
+/** Damages a server's files. The server must notice at its next start (rules P4, P7, P9), or while it runs (rules G6, G7). */
 import { drainMicrotasks } from "bun:jsc";
 import { basename, dirname } from "node:path";
 import { defined } from "../../base/assert.ts";
@@ -39,7 +39,8 @@ export const flipBit: Damage = (parts) => {
   if (random.chance(AT_LOG_END)) return flipBitAtLogEnd(parts);
   const path = pickFile(parts, () => true);
   return changeFile(parts, path, (bytes) => {
-    // Half of the time it changes a digit to another digit, so that only a checksum can show it.
+    // Half of the flips hit a low bit of a digit, so that the file usually still parses and only a checksum shows the
+    // damage.
     const digits = [...bytes.keys()].filter((at) => /[0-9]/.test(String.fromCharCode(bytes[at] ?? 0)));
     const [first, ...others] = random.chance(0.5) ? digits : [];
     return first === undefined
@@ -66,7 +67,7 @@ export const truncateFile: Damage = (parts) =>
     pickFile(parts, (name) => name !== lastSegment(parts)),
     (bytes) => {
       const { random } = parts;
-      // Half of the time it ends with a whole line, so that every line that is left is valid.
+      // Half of the cuts are at a line end, so that every remaining line is valid.
       const lineEnds = [...bytes.keys()].filter((at) => at > 0 && bytes[at - 1] === NEWLINE);
       const [first, ...others] = random.chance(0.5) ? lineEnds : [];
       const size = first === undefined ? random.int(0, bytes.length - 1) : random.pick([first, ...others]);
@@ -99,7 +100,7 @@ export const loseFile: Damage = (parts) =>
     pickFile(parts, () => true),
   );
 
-/** How often a damaged segment has lost a file, and not a bit. */
+/** The probability that segment damage deletes a file instead of flipping a bit. */
 const LOST_SEGMENTS = 0.2;
 
 /** Flips a bit in a file of a value segment, or removes the file. The server may be running. */

@@ -1,4 +1,4 @@
-/** Clients fill the quota through any member, and an operator makes room and ends the alarm NOSPACE (I7). */
+/** Clients fill the quota through any member. An operator then frees space and clears the NOSPACE alarm (rule I7). */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
@@ -10,7 +10,7 @@ import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const VALUE_BYTES = 400;
-/** What the quota has left at first. */
+/** The free space under the quota when the phase begins. */
 const ROOM_BYTES = 3 * VALUE_BYTES;
 const PHASE_REVISIONS = 8;
 
@@ -29,7 +29,8 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
-  // A block of stamps counts against the quota when it is full, and can be larger than the room.
+  // Start a new block of revision stamps first. A block that fills up during the phase could exhaust the quota by
+  // itself.
   while (blockStartOf(model.revision + PHASE_REVISIONS) > model.revision) {
     const { revision } = model;
     commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
@@ -43,7 +44,7 @@ export function fillQuota(healed: HealedCluster): void {
   let puts = 0;
   while (!(put(puts) instanceof GrpcError)) {
     puts += 1;
-    // A member that is behind admits one put too many. It has caught up when it answers (C9).
+    // Allow one extra put per member: a lagging member may admit it, but has caught up by the time it answers.
     check(
       "Alarms",
       (puts - servers.length) * VALUE_BYTES <= quotaBytes,

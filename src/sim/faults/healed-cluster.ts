@@ -15,9 +15,9 @@ import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
 import type { RandomFaults } from "./random-faults.ts";
 
-/** Twenty election timeouts. */
+/** The time within which a healthy cluster must converge: twenty election timeouts. */
 export const CONVERGENCE_US = 20 * 300_000;
-/** The disk operations between two log files, one after the other (DiskLog). */
+/** The number of sequential disk operations that `DiskLog` needs to start a new log file. */
 const OPERATIONS_PER_LOG_FILE = 9;
 /** The disk operations with which a value segment is made durable, sent, received and loaded. */
 const OPERATIONS_PER_VALUE_SEGMENT = 24;
@@ -40,7 +40,7 @@ export interface NodeOfServer {
   readonly node: Node;
 }
 
-/** The cluster after all random faults: it must soon agree, and stay so except for what is done to it on purpose. */
+/** Drives the cluster after the random faults end. It must converge soon, and again after each targeted fault. */
 export class HealedCluster {
   readonly #parts: HealedClusterParts;
 
@@ -75,7 +75,7 @@ export class HealedCluster {
     this.#removeEmptyMembers();
   }
 
-  /** Ends all alarms NOSPACE. An administrator may have stopped before it has ended its own. */
+  /** Clears all NOSPACE alarms. A simulated administrator may have stopped before clearing the one that it raised. */
   endAlarms(): void {
     for (const member of this.cluster.checks.stateMachine.model.alarms) {
       const change = { kind: "alarm", alarm: { member, type: NOSPACE }, isActive: false } as const;
@@ -84,7 +84,7 @@ export class HealedCluster {
     }
   }
 
-  /** Nobody renews the leases any more. */
+  /** Checks that all leases expire, now that no client renews them. */
   endLeases(): void {
     const leases = (): number =>
       Math.max(
@@ -98,7 +98,10 @@ export class HealedCluster {
     this.converge("after the leases have ended");
   }
 
-  /** Lets the members that have refused their files rebuild them or rejoin. Below cluster version 4, two of them wait for each other. */
+  /**
+   * Rebuilds or rejoins the members that refused to start with damaged files. Below cluster version 4, two such members
+   * block each other.
+   */
   replaceRefused(): void {
     for (const { id } of this.configuration) {
       const server = this.cluster.servers[id];
@@ -234,7 +237,7 @@ export class HealedCluster {
 
   #agree(what: string): void {
     const allowedUs = CONVERGENCE_US + this.catchUpUs;
-    // `runUntil` asks only after the steps of servers, but the last event may be a client's.
+    // Test once more at the end: `runUntil` tests only after server events, but the last event may be a client's.
     const agreeWithin = (durationUs: number): boolean =>
       this.runUntil(durationUs, () => this.hasConverged) || this.hasConverged;
     check(

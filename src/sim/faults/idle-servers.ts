@@ -1,11 +1,11 @@
 /**
- * What servers must be like when nothing happens any more. A server that runs for months must not collect anything:
+ * Checks idle servers for leaks. A server that runs for months must not accumulate anything:
  *
  *   its log becomes short when snapshots are taken
  *   its directory contains only the files that it uses
  *   the disk space of deleted keys comes back
  *   its history of changes is within its limits, or its retention
- *   it accepts as many calls at once as its limits allow, and no more (I3)
+ *   it accepts as many calls at once as its limits allow, and no more (rule I3)
  *   it takes a snapshot whenever it is asked for one
  */
 import type { Retention } from "../../base/config/retention.ts";
@@ -26,11 +26,11 @@ import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 import { reclaimSpace } from "./reclaimed-space.ts";
 import { commit } from "./targeted/limits.ts";
 
-/** Several election timeouts. */
+/** How long the cluster may settle between attempts: several election timeouts. */
 const WAIT_US = 1_200_000;
 /** The leader keeps its log while it sends a snapshot. It gives up sending to a dead follower within this many rounds. */
 const MAX_SNAPSHOT_ROUNDS = 6;
-/** How often something may be found that should not be there. */
+/** How many times a leak check may fail before that counts as a violation. */
 const MAX_ATTEMPTS = 4;
 
 /** A chunk of a former leader. A server answers it without looking at the snapshot. */
@@ -43,7 +43,7 @@ const OLD_CHUNK: SnapshotChunk = {
   data: new Uint8Array(0),
 };
 
-/** Throws a Violation if a server has collected something. */
+/** Throws a Violation if an idle server has leaked log entries, files, history or queue capacity. */
 export function checkIdleServers(healed: HealedCluster): void {
   healed.beginPhase("nothing happens any more: no server may have collected anything");
   checkCapacity(healed);
@@ -56,11 +56,11 @@ export function checkIdleServers(healed: HealedCluster): void {
     checkHistories(healed);
   else checkRetention(healed, settings.retention);
   reclaimSpace(healed);
-  // The leader may still have compacted its history.
+  // Converge again, because the leader may have appended a compaction meanwhile.
   healed.converge("after all servers were checked");
 }
 
-/** The second time, nothing was written since the last snapshot. */
+/** Requests two snapshots from every member. The second must be answered although nothing was written since the first. */
 function checkBackups(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
     const outcomes = healed.outcomeOf(
@@ -122,7 +122,7 @@ function checkFiles(healed: HealedCluster): void {
       // Both files stay open for appending until a checkpoint has all of the segment.
       const hasCheckpoint = content?.state.segments !== undefined;
       const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
-      // The log and the mark of its end are always open.
+      // Two files are always open: the log, and the file that records where the log ends.
       const maxOpenFiles = 2 + segments.length + 2 * appended.length + 2 * transfers;
       const heldBytes = state.storage.replacedFiles?.logBytesFrom(1) ?? 0;
       const budgetBytes = Math.max(
@@ -189,7 +189,7 @@ function checkRetention(healed: HealedCluster, retention: Retention): void {
 
 /** No call waits, so each server must accept as many as its limits allow. */
 function checkCapacity(healed: HealedCluster): void {
-  // With authentication, each message of a watcher waits for a read.
+  // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
   if (healed.cluster.checks.stateMachine.model.present.users.isEnabled)
     commit(healed, { kind: "auth", change: { kind: "disable" } });
   const refusals = repeatWhileAny(healed, (attempt) => [
@@ -243,7 +243,7 @@ function refusedWrites(healed: HealedCluster, attempt: number): readonly string[
   if (leader === null) return [];
   const { maxPendingBytes } = LIMITS;
   const small = putOf(`small ${attempt}`);
-  // Its value fills a section, so that the next snapshots have several sections of a kind.
+  // The large value fills a snapshot section, so that later snapshots test data that spans several sections.
   const large = putOfSize(maxPendingBytes - encodeCommand(small).length, attempt);
   const puts = [small, large, putOf(`too much ${attempt}`)].map((put) => leader.node.execute(put));
   const outcomes = (healed.outcomeOf(Promise.all(puts)) ?? []).map(({ kind }) => kind);
@@ -267,7 +267,7 @@ function putOf(value: string): PutCommand {
   return { kind: "put", key: "capacity", value, request: null, routed: null };
 }
 
-/** Returns a put that takes so many bytes in the log. Its value consists of `digit`. */
+/** Returns a put that takes `byteLength` bytes in the log. Its value repeats `digit`. */
 function putOfSize(byteLength: number, digit: number): PutCommand {
   const value = `${digit}`.repeat(byteLength);
   return putOf(value.slice(encodeCommand(putOf(value)).length - byteLength));

@@ -23,9 +23,9 @@ import type { LeaderCalls } from "./leader-calls.ts";
 
 const RETRY_DELAY_US = 200_000;
 const MAX_ATTEMPTS = 15;
-/** Between two steps of an operator, at most. */
+/** The longest pause between two steps of an operator. */
 const STEP_US = 300_000;
-/** How long after it was asked for a change a leader is lost, at most. The change is in its log, and perhaps not committed. */
+/** The longest delay from a requested change to the loss of its leader. The change is then appended, but perhaps uncommitted. */
 const LOSS_DELAY_US = 20_000;
 /** How long a lost leader is away: long enough for an election. */
 const MIN_ABSENCE_US = 300_000;
@@ -37,9 +37,9 @@ const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
   "transferring",
   "notCaughtUp",
 ]);
-/** Simulated servers have no addresses. */
+/** The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses. */
 type Change = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
-/** The refusal of a change that was made before. */
+/** For each kind of change, the refusal which means that the change has already been made. */
 const MADE_BEFORE: Readonly<Record<Change["kind"], ChangeRefusal>> = {
   add: "member",
   promote: "voter",
@@ -172,7 +172,7 @@ export class MembershipActions {
     return true;
   }
 
-  /** Loses the leader soon after it was asked for a change, and asks the next one for another change (M1 to M3). */
+  /** Loses the leader soon after it was asked for a change, and asks the next one for another change. */
   async #changeAcrossElection(member: SimServer, outsider: SimServer | undefined): Promise<void> {
     const { random, servers } = this.#cluster;
     const first: Change = { kind: "remove", id: member.id };

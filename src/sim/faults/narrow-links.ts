@@ -2,10 +2,10 @@ import { check } from "../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
 const VALUE = "x".repeat(1000);
-/** The put takes longer than any deadline of a message, and than a leader waits for entries that do not move. */
+/** The put's transfer time. It exceeds every message deadline, and the leader's timeout for stalled replication. */
 const TRANSFER_SECONDS = 4;
 
-/** R12: a put that takes seconds to reach the followers is committed, and costs the leader nothing. */
+/** Throttles the leader's links. A put that takes seconds to replicate must commit without an election (rule R12). */
 export function narrowLinks(healed: HealedCluster): void {
   const { network } = healed.cluster;
   const picked = healed.pickFollower();

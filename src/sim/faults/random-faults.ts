@@ -21,7 +21,7 @@ import { OperatorActions } from "./operator-actions.ts";
 /** How long a fault lasts. */
 const MIN_DURATION_US = 50_000;
 const MAX_DURATION_US = 3_000_000;
-/** Faults that begin almost together begin within this time. Most last longer. */
+/** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
 const AT_ONCE_US = 200_000;
 /** How long after a crash point the server crashes, at most. */
 const CRASH_DELAY_US = 50_000;
@@ -52,7 +52,7 @@ export class RandomFaults {
     this.#operator.end();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
-      // HealedCluster lets them try again when it expects the changes.
+      // Abort running repairs. `HealedCluster` restarts them when it is ready for their membership changes.
       server.recovery.end();
       server.disk.freeSpace();
       server.resume();
@@ -115,7 +115,7 @@ export class RandomFaults {
       const target = random.pick(servers);
       this.#begin(random.pick([first, ...others]), target);
       for (let i = 1; i < settings.faultsAtOnce; i += 1) {
-        // Half of them affect the same server, so that it is killed while it stops, for example.
+        // Half of the extra faults hit the same server, so that it is killed while it stops, for example.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
         timeline.schedule(random.skewed(0, AT_ONCE_US), () => this.#begin(kind, server));

@@ -12,11 +12,11 @@ const DELETED = [
   { start: "\0", end: "k" },
   { start: "l", end: null },
 ] as const;
-/** A segment is collected when a third of it is dead. */
+/** The allowed ratio of file size to live data. A segment is garbage-collected when a third of it is dead. */
 const MAX_FACTOR = 1.5;
 const LOOK_EVERY_US = 200_000;
 
-/** After keys are deleted and compacted, their disk space comes back without further writes (G5). */
+/** After keys are deleted and compacted, their disk space comes back without further writes (rule G5). */
 export function reclaimSpace(healed: HealedCluster): void {
   const { leader, members, cluster } = healed;
   if (leader === null) return;
@@ -38,7 +38,7 @@ export function reclaimSpace(healed: HealedCluster): void {
   const { revision } = model;
   healed.outcomeOf(leader.node.execute({ kind: "compact", revision, ...NO_IDS }));
   const live = model.history.rangeAt(ALL_KEYS, revision);
-  // A key keeps the block with its stamp alive.
+  // A live key also retains the block that stores its revision's time and author, so count those blocks.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>
     state.kind === "running" ? (state.machine.store.stamps.recordOf(start)?.valueLength ?? 0) : 0;

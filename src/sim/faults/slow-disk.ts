@@ -7,14 +7,14 @@ import { operate } from "../world/clients/judged-calls.ts";
 import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
-/** A heartbeat can wait for about a dozen reads: two turns, each with a step of the read and one of a collection. */
+/** The latency of one disk read. A heartbeat may wait behind about a dozen: two turns of range reads and garbage collection. */
 const READ_US = 4000;
-/** The transaction reads all keys so often, which takes several election timeouts. */
+/** How many times the transaction reads all keys, so that it lasts several election timeouts. */
 const RANGES = 12;
-/** So small that every value leaves the memory at once, and is read alone. */
+/** A chunk size so small that every value is evicted from memory at once, and needs a disk read of its own. */
 const CHUNK_BYTES = 8;
 
-/** E14: each read from the leader's disk blocks its process. It answers a long read, and keeps its term. */
+/** Makes each disk read block the leader's process. The leader must answer a long read and keep its term (rule E14). */
 export function slowDownReads(healed: HealedCluster): void {
   const { cluster } = healed;
   const picked = healed.pickFollower();

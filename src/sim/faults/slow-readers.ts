@@ -1,6 +1,6 @@
 /**
  * A server takes long between the steps of its reads, answers and watches, while all keys are overwritten and compacted again and
- * again. A reader without the right pin then meets versions that were freed (G9).
+ * again. A reader that has not pinned its revision then meets freed versions (rule G9).
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
@@ -10,9 +10,9 @@ import { readSome } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
-/** The share of the runs with small steps that do this. */
+/** The probability of this phase in runs whose reads take only a few keys per step. */
 const SHARE = 0.5;
-/** The share of those in which the history has no limit meanwhile. */
+/** The probability that the history limits are lifted during the phase. */
 const UNLIMITED = 0.8;
 const ROUNDS = 8;
 const READS_PER_ROUND = 3;
@@ -31,7 +31,7 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const operations = new RandomOperations(cluster);
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
-  // Otherwise most readers have to give up their pins (W8).
+  // Usually lift the history limits. They would force most readers to release their pinned revisions.
   if (random.chance(UNLIMITED)) Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < ROUNDS; round += 1) {
     commit({ kind: "operation", operation: operations.fill(0.8) });

@@ -1,10 +1,10 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** Seven seconds by the slowest clock, and time to react. */
+/** How long the disk hangs: seven seconds by the slowest clock, plus time for the server to react. */
 const STALL_US = 8_500_000;
 
-/** P11: a server whose disk hangs says so, keeps no client waiting, and leaves the leadership to a healthy majority. */
+/** Hangs a server's disk. It must report that, answer waiting clients, and leave leadership to a healthy majority (rule P11). */
 export function stallDisk(healed: HealedCluster): void {
   const { leader, voters } = healed;
   if (leader === null || voters.length === 0) return;

@@ -1,5 +1,5 @@
 /**
- * One fault at a time in a healthy cluster. Each must be handled as promised:
+ * One fault at a time in a healthy cluster. Each must be handled as listed (the codes name rules in src/RULES.md):
  *
  *   a follower is cut off, cut off from the leader, or paused   the leader stays (E7, E9, E11)
  *   a follower falls behind the leader's log                    it gets a snapshot, follows the leader while it is sent
@@ -11,7 +11,7 @@
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
  *   it fills during a checkpoint that followers need            they get that checkpoint, and one takes over (P6)
- *   the store fills all disks                                   deleting and compacting make room again (I8)
+ *   the store fills all disks                                   deleting and compacting free space again (I8)
  *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
  *     or the end of its log is damaged, also after a power loss
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
@@ -21,7 +21,7 @@
  *                                                               (C2)
  *   it is paused with a change and a put that only it has       it reports neither as done (C2)
  *
- *   the leader cannot be called, or its entries are lost        it gives way (E13)
+ *   the leader cannot be called, or its entries are lost        it steps down (E13)
  *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
  *   reads from the leader's disk are slow                       it answers a long read, and keeps its term (E14)
  *   leadership is transferred, and members change               see targeted-membership-changes.ts
@@ -118,7 +118,7 @@ const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>
   fillDiskAtCheckpoint,
 };
 
-/** Runs those that the settings name, or else those that the seed draws. Throws a Violation when one is not handled as promised. */
+/** Injects the faults that the settings name, or else those that the seed draws. Throws a Violation if one is mishandled. */
 export function injectTargetedFaults(healed: HealedCluster): void {
   const { settings, random } = healed.cluster;
   for (const fault of settings.targeted ?? drawFaults(random)) INJECTORS[fault](healed);

@@ -19,16 +19,16 @@ import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
 
-/** Several election timeouts. */
+/** How long to wait for the effects of a change: several election timeouts. */
 const WAIT_US = 1_200_000;
-/** A few heartbeats. */
+/** Enough time for a few heartbeats. */
 const HEARTBEATS_US = 300_000;
 /** Each run makes about half of the changes, to keep runs short. */
 const PROBABILITY = 0.5;
 /** With a slow network and slow disks, the first attempts may time out. */
 const MAX_ATTEMPTS = 5;
 
-/** Makes some of them. Throws a Violation when one does not have the promised result. */
+/** Makes a random subset of the changes. Throws a Violation when one has the wrong result. */
 export function makeTargetedMembershipChanges(healed: HealedCluster): void {
   const changes = [
     transferLeadership,
@@ -166,7 +166,7 @@ function undoRemoval(healed: HealedCluster): void {
   healed.converge(`after server ${server.id} was killed`);
 }
 
-/** One of three voters is dead. Without the leader, the third one could commit nothing. */
+/** Kills one of three voters. The leader must refuse to remove itself, because that would leave no quorum. */
 export function removeNeededVoter(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null || votersOf(healed.configuration).length !== 3) return;

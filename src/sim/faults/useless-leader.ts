@@ -1,13 +1,13 @@
 import { check } from "../checks/violation.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
-/** Five seconds by the slowest clock. */
+/** The time within which a disabled leader must step down: five seconds by the slowest clock. */
 const GIVE_WAY_US = 5_500_000;
 
-/** E13: a leader whose heartbeats arrive gives way if no server can call it, or if its entries are lost. */
+/** Checks that a leader steps down if its heartbeats arrive but its entries do not, or no server can call it (rule E13). */
 export function disableLeader(healed: HealedCluster): void {
   const { network, random } = healed.cluster;
-  // A server that has given way during the random faults does so again only after a calm period.
+  // Wait first: a leader that stepped down during the random faults does so again only after a cool-down.
   healed.run(GIVE_WAY_US);
   const picked = healed.pickFollower();
   if (picked === null) return;

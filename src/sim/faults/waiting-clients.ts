@@ -1,4 +1,4 @@
-/** What clients wait for in a healthy cluster, and must get in time: the end of a lease, its renewal, and a lock. */
+/** Checks that lease expiry, lease renewal and lock handover happen in time in a healthy cluster. */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
@@ -11,20 +11,20 @@ import type { HealedCluster } from "./healed-cluster.ts";
 
 /** A second by the slowest clock. */
 const SECOND_US = 1_000_000 / 0.9;
-/** A leader looks for ended leases every half second. The rest is for a busy turn. */
+/** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const EXPIRY_DELAY_US = 600_000;
-/** A leader saves the time of a long lease this often, and leaves it this much at least. */
+/** The interval at which the leader checkpoints a long lease's remaining TTL. It is also the least TTL that is saved. */
 const SAVED_EVERY_SECONDS = 10;
 const LONG_SECONDS = 120;
 const RENEWAL_PAUSE_US = 400_000;
-/** Longer than a short lease and the delay of its expiry. */
+/** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
 const LONG_WRITE_US = 3_500_000;
-/** Nearly as many as a cluster of version 1 accepts. */
+/** The number of range scans in the slow write, just below the limit of cluster version 1. */
 const SCANS = 30;
-/** No other frontend has it. */
+/** A frontend id that no simulated frontend uses. */
 const ROUTER_ID = 1_000_003;
 
-/** Each run does one of them at most, to keep runs short. */
+/** Runs at most one lease or lock scenario, to keep runs short. */
 export function serveWaitingClients(healed: HealedCluster): void {
   const { random, settings, checks } = healed.cluster;
   if (healed.leader === null) return;
@@ -43,7 +43,7 @@ export function serveWaitingClients(healed: HealedCluster): void {
     healed.members.map(({ server }) => server),
   );
   scenario(healed, client);
-  // Waiting for the end of the leases would make the run longer.
+  // Revoke the remaining leases, because waiting for their expiry would lengthen the run.
   const { leases } = checks.stateMachine.model;
   healed.outcomeOf(
     Promise.all([...leases.keys()].map((lease) => write(client, { kind: "revokeLease", lease }))),
@@ -52,16 +52,16 @@ export function serveWaitingClients(healed: HealedCluster): void {
   healed.converge("after a client has waited");
 }
 
-/** Resolves to null if the disks are too slow for the client. */
+/** Grants a lease. Returns null if the call times out on slow disks. */
 function grant(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
   return healed.outcomeOf(grantUnnamed(client, seconds * healed.cluster.settings.leaseSpeed));
 }
 
-/** W6 */
+/** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
 function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
-  // A new leader begins to count at its first look.
+  // Wait for the leader's first lease poll, because a new leader starts counting TTLs only then.
   healed.run(EXPIRY_DELAY_US);
   const ends = new Map<LeaseId, number>();
   const granted = random.shuffle([2, 2, 3, 4, 5]).flatMap((seconds) => {
@@ -74,7 +74,7 @@ function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
     else ends.set(lease, timeline.nowUs + seconds * SECOND_US);
   }
   for (const [lease, endUs] of [...ends].toSorted((a, b) => a[1] - b[1])) {
-    // The leader may not have revoked it yet.
+    // A renewal must fail once the TTL is over, even if the leader has not revoked the lease yet.
     healed.run(endUs - timeline.nowUs);
     const seconds = random.chance(0.5) ? healed.outcomeOf(renew(client, lease)) : null;
     check("Leases", (seconds ?? 0) === 0, () => `lease ${lease} is renewed after its time`);
@@ -88,7 +88,7 @@ function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
   }
 }
 
-/** W6: the next leader gives a long lease the time that it had left, or its whole time after a renewal. LeaseTimes checks the latter. */
+/** Checks that a new leader continues a long lease's remaining TTL, or its full TTL after a renewal (rule W6). */
 function continueSavedTimes(healed: HealedCluster, client: DirectClient): void {
   const { settings, checks, fail } = healed.cluster;
   healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");
@@ -106,7 +106,7 @@ function continueSavedTimes(healed: HealedCluster, client: DirectClient): void {
       return `lease ${idle} has ${before} s left, and ${savedSeconds()} s are saved`;
     },
   );
-  // The second renewal must undo what an earlier leader has saved.
+  // The second renewal must clear a remaining TTL that the previous leader has checkpointed.
   for (const lease of renewed.filter((each) => each !== null)) {
     healed.outcomeOf(renew(client, lease));
     const { server } = healed.leader ?? {};
@@ -119,7 +119,10 @@ function continueSavedTimes(healed: HealedCluster, client: DirectClient): void {
   }
 }
 
-/** W5. Two other leases are revoked and granted again behind the write, while the leader still counts their old time. */
+/**
+ * Checks that renewals keep a lease alive while a write takes seconds to apply (rule W5). Two other leases are revoked
+ * and granted again behind the write, while the leader still counts their old TTL.
+ */
 function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void {
   const { settings, timeline, checks, fail } = healed.cluster;
   healed.beginPhase("a write takes seconds to apply: a lease that is renewed meanwhile must not end");

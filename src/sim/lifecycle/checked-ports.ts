@@ -1,7 +1,7 @@
 import type { GrpcServerFactory } from "../../api/rpc-server.ts";
 import { check } from "../checks/violation.ts";
 
-/** Returns `newServer` for one process. Its `listen` throws Violation for a port that the process has had before (P22). */
+/** Wraps `newServer` for one process, so that `listen` throws Violation if the process reopens a port (rule P22). */
 export function checkedPorts(host: string, newServer: GrpcServerFactory): GrpcServerFactory {
   const opened = new Set<number>();
   return (options) => {

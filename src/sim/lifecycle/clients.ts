@@ -10,7 +10,10 @@ import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 
 const MAX_PAUSE_MS = 400;
-/** A member without files knows no users, and accepts a Claim from any caller. Admit and Restore need --auto-join. */
+/**
+ * The peer RPCs that must refuse anonymous callers. Claim is open at a member without files; Admit and Restore need
+ * --auto-join.
+ */
 const FOR_MEMBERS = pathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
 );
@@ -22,7 +25,7 @@ export interface Outcomes {
 }
 
 export class Clients {
-  /** An idle cluster keeps the end of its log, and takes no checkpoints. */
+  /** Set to false to leave the cluster idle, so that its log tail stays unchanged and it takes no checkpoints. */
   areWriting = true;
   readonly #site: Site;
   readonly #outcomes: Outcomes;
@@ -45,7 +48,7 @@ export class Clients {
       if (random.chance(0.5)) {
         if (this.areWriting) this.put(machine).catch(fail);
       } else if (random.chance(0.3)) {
-        // Overwritten values make segments worth collecting.
+        // Overwrite one key repeatedly, to trigger garbage collection of value segments.
         if (this.areWriting) void site.call(machine, request("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
       } else if (write !== undefined) this.#read(machine, [write], keyOf(write), "").catch(fail);
       const waiting = site.machines.find(
@@ -99,7 +102,7 @@ export class Clients {
   async #callAsStranger(machine: Machine): Promise<void> {
     const site = this.#site;
     const { clusterId, authenticator } = site;
-    // A member without files knows no users, and takes these calls for those of its cluster.
+    // Skip a member without files: it knows no users, so it cannot authenticate these calls.
     if (!machine.drive.volume.hasMember || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };

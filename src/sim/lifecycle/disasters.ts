@@ -1,4 +1,4 @@
-/** The ways in which an operator makes a new cluster of an old one, with the flags left in afterwards. */
+/** Disaster recovery with --force-new-cluster and --restore. The operator leaves these flags set afterwards. */
 import { takeSnapshotOf } from "../../backup/leader-snapshot.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { STATE_COPY, stateFileServer } from "../../engine/storage/server-files.ts";
@@ -10,7 +10,7 @@ import { Volume } from "./volume.ts";
 export const SYNC_MS = 500;
 const COMPARED = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
-/** Longer than the timeout of a client. */
+/** The time until all in-flight calls have ended: longer than a client's timeout. */
 const CALLS_END_MS = 3000;
 
 /** Forces a new cluster at one member. The others return with their old files, and must stop. Then they are added again. */
@@ -23,10 +23,10 @@ export async function forceCluster(
   if (survivor.flags.forceNewCluster) return;
   const others = machines.filter((machine) => machine !== survivor);
   await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED]));
-  // Later writes may be only at the other members.
+  // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
   const kept = [...ledger.acknowledged];
   await site.require(`${survivor.host} has all writes`, () => hasRead(survivor));
-  // A member can serve a committed write before its own disk has it.
+  // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
   await site.sleep(SYNC_MS);
   site.record(`forces a new cluster at ${survivor.host}`);
   environment.faults.count("forcedCluster");
@@ -48,7 +48,7 @@ export async function forceCluster(
   await site.grow([survivor]);
 }
 
-/** Does nothing if the member was killed before it had written the copy of that file. */
+/** Deletes or empties the state file, but only if the member has written an up-to-date copy of it. */
 function destroyStateFile(site: Site, { host, drive }: Machine): void {
   const files = drive.volume.files();
   const state = files.find(({ path }) => stateFileServer(path) !== null);
@@ -60,7 +60,7 @@ function destroyStateFile(site: Site, { host, drive }: Machine): void {
   else state.file.truncate(0);
 }
 
-/** The only member loses a value that a transaction in its log compares for order. A second force must get past that entry (B5). */
+/** Destroys a value that a logged transaction compares. A second --force-new-cluster must get past that entry (rule B5). */
 async function forcePastLostValue(site: Site, machine: Machine): Promise<void> {
   const isGreater = nested(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
   await site.call(machine, request("KV/Txn", isGreater, nested(2, nested(2, [1, "churn"]))));
@@ -77,7 +77,7 @@ async function forcePastLostValue(site: Site, machine: Machine): Promise<void> {
   if (site.isGenuine(answer)) await site.call(machine, compact(Number(answer.messages(1)[0]?.bigInteger(3))));
 }
 
-/** Deletes the record of the flag, as the member's message says, and starts the member. */
+/** Deletes the `.forced` marker file, so that --force-new-cluster applies again, and starts the member. */
 export function forceAgain(machine: Machine): void {
   for (const { name, parent } of machine.drive.volume.files())
     if (name.endsWith(".forced")) parent.remove(name);

@@ -1,4 +1,4 @@
-/** Disks that fail by blocks and by errors, under a running or a stopped member. */
+/** Disk faults for running or stopped members: damaged blocks, lost files and I/O errors. */
 import type { Random } from "../../base/random.ts";
 import { END_MARK } from "../../engine/storage/server-files.ts";
 import type { DiskFault } from "../faults/fault-kinds.ts";
@@ -17,7 +17,7 @@ const SECTOR_BYTES = 512;
 const ELECTION_MS = 2000;
 const CATCH_UP_MS = 10_000;
 const ANY = /./;
-/** Each is as likely as it is frequent here. */
+/** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
 const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, STATE_FILE, ANY] as const;
 
 interface Block extends VolumeFile {
@@ -44,7 +44,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     parent.sync();
   }),
   lostWrites: runningOrStopped(loseLastSectors),
-  /** A power cut under load also takes synced writes, which the disk had only in its cache. The mark of the log's end then lags. */
+  /** Cuts power under load, and loses synced writes that were only in the disk's cache. The `synced-end` file then lags. */
   async lostCache(context, machine) {
     await context.clients.put(machine);
     await context.clients.put(machine);
@@ -56,7 +56,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     machine.start();
     return undo;
   },
-  /** The state file alone goes back to before an election. */
+  /** Rolls back only the state file, to its content before an election. */
   async olderStateFile(context, machine) {
     const { site, exposure, displaced } = context;
     const find = (): VolumeFile | undefined =>
@@ -95,7 +95,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
   EROFS: failing("EROFS"),
   EMFILE: failing("EMFILE"),
   ENOSPC: runningOrStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
-    // Another program may have taken whatever the reserve has released.
+    // Sometimes empty the reserve file, as if the member had released it and another program had taken the space.
     const hasReserve = random.chance(0.7);
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
     site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
@@ -107,8 +107,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
 };
 
 /**
- * While a missing file may have the last copy of a value, no member gives the value up, and the leader cannot send its snapshot. If a
- * member stays behind, the operator does what the log asks for: creates the file empty, and restarts its member.
+ * Acts as the operator when a deleted value file blocks a member. While the file may hold the last copy of a value, the
+ * leader cannot send its snapshot. As the log advises, this creates the file empty and restarts its member.
  */
 export async function giveUpMissingValues(site: Site): Promise<void> {
   const missingAt = ({ drive }: Machine): readonly VolumeFile[] =>
@@ -131,7 +131,7 @@ async function haveCaughtUp(site: Site): Promise<boolean> {
   return statuses.every((status) => status !== null && status.lastApplied === statuses[0]?.lastApplied);
 }
 
-/** The last sectors of the log were synced, but never reached the disk. */
+/** Zeroes the last sectors of the log, as if the disk had acknowledged their fsync without writing them. */
 async function loseLastSectors(context: FaultContext, machine: Machine): Promise<Undo | null> {
   const found = machine.drive.volume.logFiles().at(-1);
   if (found === undefined || context.displaced.has(machine)) return null;

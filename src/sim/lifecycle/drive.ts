@@ -13,7 +13,7 @@ import { Volume } from "./volume.ts";
 const MOUNT_POINT = "data";
 export const DATA_DIRECTORY = "/data";
 
-/** The operations that fail with each error. Like the owner of a file, EACCES does not prevent its removal or replacement. */
+/** The operations that fail with each error. EACCES simulates a wrong file owner, which still allows removal and renaming. */
 const FAILING = {
   EIO: /^(?:readFile|read\.read)/,
   EACCES: /^(?:readFile|writeFile|open|lock)/,
@@ -21,7 +21,7 @@ const FAILING = {
   EMFILE: /^(?:readFile|writeFile|open|lock|listDirectory)/,
 } as const;
 
-/** These change the file that has the path now, and not one that was opened earlier. */
+/** The operations that modify a file by path instead of through an open handle. */
 const CHANGING = /^(?:writeFile|rename|removeFile|openAppend)$/;
 const DESTROYING = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 
@@ -52,7 +52,7 @@ export class Drive {
     return this.#volume;
   }
 
-  /** Open files stay on the former volume. */
+  /** Mounts `volume` at the data directory. Files that are already open stay on the former volume. */
   mount(volume: Volume): void {
     this.#volume.sync();
     this.#volume = volume;

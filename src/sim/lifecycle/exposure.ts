@@ -1,4 +1,10 @@
-/** The model of what the faults of one round may cost. It looks only at the faults, and never at what the members make of them. */
+/**
+ * Predicts whether the faults of a round may lose writes or keep the cluster down. It considers only the injected
+ * faults, never the members' reactions.
+ *
+ * Example with three members: if m0 is rolled back to an older copy, no write may be lost. If m1 is also cut off, a
+ * write that only m0 and m2 had may be lost, because m0 and m1 can later elect a leader without it.
+ */
 import { majority } from "../../engine/raft/quorum.ts";
 import type { Machine } from "./machine.ts";
 
@@ -9,14 +15,14 @@ export type Harm =
   | "values"
   /** Other files are damaged or gone, so the member may have to rejoin. */
   | "impaired"
-  /** The state file is damaged, gone or outdated. A roll call of all voters replaces it. */
+  /** The state file is damaged, gone or outdated. The member rebuilds it by polling all voters for their terms. */
   | "stateLost"
   | "logDamaged"
-  /** The mark of the log's end may be behind: it is damaged, or the power was cut. */
+  /** The `synced-end` file, which records the last synced entry, may lag: it is damaged, or the power was cut. */
   | "markBehind"
   /** The member has its files from before a rejoin again. Only other members can tell. */
   | "formerIncarnation"
-  /** The member has an older copy of its files, which nothing tells from the newest. */
+  /** The member runs on an older copy of its files, and cannot detect that. */
   | "rolledBack";
 
 export class Exposure {
@@ -50,7 +56,7 @@ export class Exposure {
 
   /** Whether too few members have intact files to take the others back. The cluster may then wait for --force-new-cluster. */
   get mayStayDown(): boolean {
-    // A roll call needs the mark of the log's end, and the files of every voter.
+    // Rebuilding a state file by a term poll needs an exact `synced-end` file, and the files of every voter.
     const hasRollCall = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
     const unfit = [...this.#harms.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
     return !(hasRollCall && this.#members > 1) && this.#members - unfit.length < majority(this.#members);

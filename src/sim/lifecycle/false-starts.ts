@@ -1,4 +1,4 @@
-/** Starts that would create a second cluster beside a healthy one. Each resolves when the mistake is taken back, or rejects with Violation. */
+/** Mistaken starts that risk a second cluster beside a healthy one. Each undoes its mistake, or rejects with Violation. */
 import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
@@ -7,12 +7,12 @@ import { forceAgain, SYNC_MS } from "./disasters.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-/** Longer than a member listens for its cluster before it bootstraps alone. */
+/** How long to watch for a wrong bootstrap: longer than a member listens for its cluster before it bootstraps alone. */
 const BOOTSTRAP_MS = 4000;
 /** Time for the service manager to start a member twice. */
 const RETRIES_MS = 5000;
 
-/** Starts a member with --force-new-cluster while another one leads. The flag stays while the other members go down (B6). */
+/** Checks that --force-new-cluster is refused beside a leader, and still after the other members go down (rule B6). */
 export async function forceBesideLeader(site: Site): Promise<void> {
   const { random, faults } = site.environment;
   const machine = random.pick(site.machines);
@@ -48,7 +48,7 @@ export async function forceBesideLeader(site: Site): Promise<void> {
   for (const each of site.machines) await site.adopt(each);
 }
 
-/** After an outage of all machines, a majority starts without its volumes. The members with data return later (P9, P19). */
+/** After an outage of all machines, a majority starts without its volumes. The members with data return later (rules P9, P19). */
 export async function startWithoutVolumes(site: Site): Promise<void> {
   const { machines, ledger, environment } = site;
   if (machines.length === 1) return;

@@ -16,10 +16,10 @@ export interface FaultContext {
   readonly displaced: Set<Machine>;
 }
 
-/** Takes back what can be taken back of a fault. */
+/** Reverts a fault as far as that is possible. */
 export type Undo = () => Promise<void> | void;
 
-/** Resolves to null if the fault is not possible now. */
+/** Injects a fault at a machine. Resolves to its undo function, or to null if the fault is not possible now. */
 export type Fault = (context: FaultContext, machine: Machine) => Promise<Undo | null>;
 
 /** Ends the member's process in any way but a power cut. */

@@ -1,4 +1,4 @@
-/** The operator copies the files of running members one by one, as cp, rsync and tar do, and later puts those copies back (P20). */
+/** The operator copies the files of running members one by one, as cp, rsync and tar do, and later puts those copies back (rule P20). */
 import { majority } from "../../engine/raft/quorum.ts";
 import { MemoryDirectory, MemoryFile, type MemoryNode } from "../world/memory-disk.ts";
 import type { Clients } from "./clients.ts";
@@ -7,12 +7,12 @@ import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-/** A copy pauses only for so long in all. Replaced files stay longer. */
+/** The longest time that copying one member takes. Members keep replaced files for longer than this. */
 const COPYING_MS = 6000;
-/** On a quick network, that time would have more puts than a run has events for. */
+/** Limits the puts during a copy. On a fast network they would otherwise exceed the run's event limit. */
 const MAX_PUTS = 300;
 const CHUNK_BYTES = 1024;
-/** Shorter than the roll call of a copy. */
+/** The delay between member starts. It is shorter than the term poll that a member makes after starting from a copy. */
 const START_GAP_MS = 500;
 
 /** Copies one member, a majority or all. Resolves when the cluster is healthy again. Rejects with Violation. */
@@ -36,7 +36,7 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
     copies.set(machine, await copyDirectory(site, machine.drive.volume.root, meanwhile));
   }
   for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
-  // A member that keeps its files keeps these writes for the cluster.
+  // Writes made after the copy must survive unless every member is rolled back.
   const kept = copied.length === machines.length ? before : [...ledger.acknowledged];
   await requireAllWrites(site, clients);
   await site.sleep(START_GAP_MS);
@@ -101,7 +101,7 @@ export function putCopyBack(site: Site, machine: Machine, copy: MemoryDirectory)
   machine.drive.mount(volume);
 }
 
-/** As `cp -r` does it: a file that exists keeps its identity. */
+/** Copies `source` over `target` as `cp -r` does: an existing file keeps its inode and creation time. */
 function writeOver(target: MemoryDirectory, source: MemoryDirectory, nowMs: number): void {
   for (const name of source.names()) {
     const former = target.get(name);

@@ -22,11 +22,14 @@ export class Ledger {
   readonly volumes: Set<Volume> = new Set();
   /** Writes whose value faults have hit on every volume that had it. Their reads may fail, but their keys must exist. */
   readonly destroyed: Set<number> = new Set();
-  /** A member may drop its log before it notices that the same value is damaged in a segment. So the other copy does not count. */
+  /**
+   * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
+   * may compact its log before it notices the damage.
+   */
   readonly #hit = new Map<Volume, ReadonlySet<number>>();
   /** The files of values that faults have removed, with the writes that they had. */
   readonly #removed = new Map<VolumeFile, readonly number[]>();
-  /** By file of values, the text of its keys file before faults hit that. */
+  /** For each `.values` file, the content of its `.keys` file before that was damaged. */
   readonly #intactKeys = new Map<MemoryFile, string>();
   readonly #environment: Environment;
 
@@ -102,8 +105,9 @@ export class Ledger {
   }
 
   /**
-   * Nothing repairs a keys file that is set aside. A value must be found if the records up to its own are intact, or else its own record,
-   * the next record and the next value.
+   * Returns the writes that cannot be located in set-aside segments, whose damaged keys files are never repaired. A
+   * value can be located if all records up to its own are intact, or else its own record, the next record and the next
+   * value.
    */
   #unlocatedOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();

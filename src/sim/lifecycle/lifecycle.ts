@@ -1,5 +1,5 @@
 /**
- * A run in which members live their whole life: `startServer` itself runs on simulated machines, with an operator who makes mistakes
+ * A lifecycle run tests whole server processes: `startServer` itself runs on simulated machines, with an operator who makes mistakes
  * and disks that fail. These faults break the assumptions of the checks in checks/, so the run is judged from outside: by the answers
  * (clients.ts), by the bytes on the volumes (ledger.ts), and by what each start finds (obligations.ts).
  * exposure.ts knows which combinations may lose writes.
@@ -27,15 +27,15 @@ import { rollBackMajority } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
 import { damageMajority } from "./mixed-damage.ts";
 
-/** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
+/** Converts `faultPhaseUs` to a number of rounds. That many run with a single member, and as many with all `servers`. */
 const ROUND_US = 4_000_000;
-/** Before each full round. */
+/** The number of single-fault rounds before each full round. */
 const SHORT_ROUNDS = 2;
-/** In place of each round. */
+/** In a run with network faults, this many outage rounds replace each ordinary round. */
 const OUTAGE_ROUNDS = 2;
-/** No run needs nearly as many. */
+/** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 1_000_000;
-/** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
+/** The violations that are tolerated when the faults may have lost writes. Members that notice a loss fail an assertion. */
 const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
   "Linearizable reads",
   "Last copy is kept",
@@ -111,7 +111,7 @@ export class LifecycleRun {
     };
   }
 
-  /** A new cluster takes the place of one that the faults have ruined. */
+  /** Runs the rounds, and bootstraps a new cluster whenever faults have left the last one beyond repair. */
   async #runClusters(members: number, rounds: number): Promise<void> {
     this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {

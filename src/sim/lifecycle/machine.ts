@@ -18,10 +18,10 @@ import { PORT, simulatedOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { Creation, Intent } from "../../server/lifecycle/model/intent.ts";
 
-/** After an exit, and after a member has asked for its own restart. */
+/** The service manager's restart delay. `REBUILD_US` applies instead when a member exits to rebuild its files. */
 const RESTART_US = 2_000_000;
 const REBUILD_US = 500_000;
-/** From SIGTERM to SIGKILL. */
+/** The grace period between SIGTERM and SIGKILL. */
 const STOP_MS = 3000;
 
 export interface Flags {
@@ -31,7 +31,7 @@ export interface Flags {
   state: "new" | "existing" | "rejoin";
   autoRejoin: boolean;
   forceNewCluster: boolean;
-  /** --secret, with which AuthEnable does not need every voter. */
+  /** The value of --secret. With a secret, AuthEnable does not need every voter to be running. */
   secret?: string;
   /** The path of a backup. */
   restore?: string;
@@ -51,14 +51,14 @@ export class Machine {
   readonly address: string;
   readonly drive: Drive;
   flags: Flags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
-  /** Why the last process that ended by itself did. */
+  /** The message of the last error with which a process exited. */
   lastError = "";
   /** The errors of the starts that have given up on damaged files. */
   readonly damagedStarts: string[] = [];
   /** Whether `start` has no effect. */
   isMasked = false;
   hasStartedWithFiles = false;
-  /** Whether each start is compared with the obligations of its volume. All damage must then go through the ledger. */
+  /** Whether each start must find the term, vote and entries that were durable. All damage must then use `Ledger.damage`. */
   checksObligations = false;
   /** Replaces parts of the simulated system. */
   system: Partial<ServerOptions["system"]> = {};
@@ -78,7 +78,7 @@ export class Machine {
     this.#urlHost = networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? nameOf(host) : host;
     this.address = `${this.#urlHost}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
-    // A volume that moves must not meet its boot id at another machine.
+    // Give each machine its own boot ids, so that a volume moved to another machine sees a new boot.
     this.drive.disk.boots = crc32(host);
     this.#network = network;
   }
@@ -174,7 +174,7 @@ export class Machine {
     });
   }
 
-  /** Judges the mark that a power cut would leave now. */
+  /** Checks the `synced-end` file as a power cut would leave it now. */
   #checkMark(): void {
     const { volume, disk } = this.drive;
     volume.obligations

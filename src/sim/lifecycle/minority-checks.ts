@@ -7,12 +7,12 @@ import { NO_FLAGS } from "../../health/command-text.ts";
 import { incidentWarnings } from "../../health/incidents.ts";
 import type { Site } from "./site.ts";
 
-/** Far more than all other files of a simulated member. */
+/** A reserve file of this size must suffice for a start: it is far larger than all other files of a simulated member. */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTING_MS = 1000;
 const NOTICE_MS = 20_000;
 
-/** Rejects with Violation. */
+/** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
 export async function checkDuringFaults(context: FaultContext): Promise<void> {
   const { site, exposure, clients } = context;
   if (exposure.isMajorityDisturbed) return;
@@ -41,7 +41,7 @@ export async function checkStableLeader(
   );
 }
 
-/** Without --auto-rejoin, a member that lists only itself creates a cluster, as in etcd. */
+/** Checks that a member on a wrong volume serves no second cluster. Without --auto-rejoin it may, but must report that. */
 async function checkOneCluster({ site, displaced }: FaultContext, machine: Machine): Promise<void> {
   if (!displaced.has(machine)) return;
   await site.sleep(STARTING_MS);

@@ -5,10 +5,10 @@ import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
-/** The other members elect a leader and replicate their logs meanwhile. */
+/** How long a member is down while an older copy is put back. The others elect a leader and replicate meanwhile. */
 const COPYING_MS = 2000;
 const STARTING_MS = 1000;
-/** A rebuild or a rejoin has up to about so many steps. */
+/** Roughly the most file operations matching `STEP` in one rebuild or rejoin. */
 const MAX_STEPS = 20;
 const STEP = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 
@@ -115,7 +115,7 @@ export function interruptStart({ site, random }: FaultContext, machine: Machine)
     faults.count("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
-      // A mark that lags would excuse the loss of entries.
+      // Sync the `synced-end` file first. If it lagged, the checks would have to tolerate lost entries.
       for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK) file.sync();
       machine.losePower();
     }
@@ -147,7 +147,7 @@ function displacing(fault: Fault): Fault {
   };
 }
 
-/** Resolves to the former volume. */
+/** Restarts the member on `volume`, and resolves to the former volume. */
 async function restartWith(context: FaultContext, machine: Machine, volume: Volume): Promise<Volume> {
   const former = machine.drive.volume;
   await halt(context, machine);

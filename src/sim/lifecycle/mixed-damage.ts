@@ -1,4 +1,4 @@
-/** Every member is damaged or behind, so none can rejoin. But one log has every write, and the cluster must return by itself (P21). */
+/** Every member is damaged or behind, so none can rejoin. But one log has every write, and the cluster must return by itself (rule P21). */
 import { majority } from "../../engine/raft/quorum.ts";
 import { withoutPadding } from "../../engine/storage/log/log-file.ts";
 import type { Clients } from "./clients.ts";
@@ -48,7 +48,7 @@ export function cutLog(site: Site, { host, drive: { volume } }: Machine): void {
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
   const bytes = withoutPadding(found.file.read());
-  // The ledger would count the value in a partial record as a copy.
+  // Cut at a record boundary, because `Ledger` would count the value in a partial record as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(END) + 1;
   site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);
   site.ledger.damage(volume, found, () => found.file.truncate(size));

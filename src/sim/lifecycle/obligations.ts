@@ -1,8 +1,13 @@
 /**
- * What a member owes its cluster for the files on one volume: the term, the vote and the entries that its storage has reported as durable.
- * Each start is compared with that (P9, P14, P17). So a member that forgets fails the run at once, also if the others hide the loss.
+ * Tracks what a member must recover from one volume: the term, vote and entries that its storage has reported as
+ * durable. Each start is compared with them (rules P9, P14, P17), so a member that forgets fails the run even if the
+ * others hide the loss.
  *
- * A copy of a volume owes what the original owed at that time, and a new incarnation owes only its abstention.
+ * Example: entries up to 40 were durable, and a fault cuts the log after 37. The member must restore 38 to 40 before it
+ * starts, or else help to elect no leader that may lack them.
+ *
+ * A copy of a volume must hold what the original held at that time. A new incarnation must only abstain until it has
+ * caught up.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
@@ -19,9 +24,9 @@ import { check } from "../checks/violation.ts";
 export class Obligations {
   /** Whether a fault has hit the log in this round. */
   isLogDamaged = false;
-  /** Whether a fault has hit the mark of the log's end in this round. */
+  /** Whether a fault has hit the `synced-end` file, which records the last synced entry, in this round. */
   isMarkDamaged = false;
-  /** Whether the power was cut since the last start, so that the mark may lag. */
+  /** Whether the power was cut since the last start, so that the `synced-end` file may lag. */
   hasLostPower = false;
   #identity: Identity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
@@ -36,7 +41,7 @@ export class Obligations {
     return copy;
   }
 
-  /** Gives up the entries, because faults may have removed them without a trace. */
+  /** Stops requiring the entries, because faults may have removed them undetectably. */
   waiveLog(): void {
     this.#log = [];
   }
@@ -69,7 +74,7 @@ export class Obligations {
     storage.persist = (changes) => this.#record(changes, persist);
   }
 
-  /** Checks that a mark which counts as exact names the last durable entry. Rejects with Violation. */
+  /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
   async checkMark(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#log.at(-1)];
     if (identity === null || end === undefined || this.isMarkDamaged) return;
@@ -81,7 +86,7 @@ export class Obligations {
     });
   }
 
-  /** An entry may be gone as soon as its removal begins, and is owed only when its write has ended. */
+  /** Tracks one write. An entry is required from the end of its append until the start of its removal. */
   async #record(changes: Persist, persist: Storage["persist"]): Promise<void> {
     const log = changes.writes.reduce(logAfter, this.#log);
     this.#log = this.#log.filter((position) => log.includes(position));

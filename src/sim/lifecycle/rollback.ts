@@ -1,4 +1,4 @@
-/** The operator puts older copies back at a majority, which then accepts writes. The other members return with the lost writes (D5). */
+/** The operator puts older copies back at a majority, which then accepts writes. The other members return with the lost writes (rule D5). */
 import { compareAt } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
@@ -9,7 +9,7 @@ import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
-/** After so long, the files of a member show that a write is committed. */
+/** The time within which a member records on disk that a write is committed. */
 const HINT_MS = 2500;
 const ELECTION_MS = 2000;
 
@@ -21,7 +21,7 @@ export async function rollBackMajority(
 ): Promise<void> {
   const { machines, ledger, environment } = site;
   const { random } = environment;
-  // That flag would force a cluster from the empty volume of a replacement.
+  // Skip clusters with --force-new-cluster still set: the flag would apply to the emptied volume of a rejoining member.
   if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
@@ -97,7 +97,7 @@ export async function putBack(site: Site, copies: ReadonlyMap<Machine, Volume>):
   for (const machine of site.machines) await site.adopt(machine);
 }
 
-/** Adds a random number of terms and writes, so that either history may be ahead in either. */
+/** Adds a random number of terms and writes, so that either history may have the higher term or the longer log. */
 async function makeHistory(site: Site, clients: Clients, machines: readonly Machine[]): Promise<void> {
   const { random } = site.environment;
   for (let terms = random.int(0, 2); terms >= 0; terms--) {

@@ -1,4 +1,4 @@
-/** One round: random faults hit a healthy cluster, the operator takes back what can be taken back, and everything must be served again. */
+/** One round: random faults hit a healthy cluster, the operator undoes the reversible ones, and all data must be served again. */
 import { check } from "../checks/violation.ts";
 import { DISK_FAULTS, MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
 import type { Clients } from "./clients.ts";
@@ -11,16 +11,16 @@ import type { Site } from "./site.ts";
 import { checkDuringFaults, checkReserveIsUsed, checkStableLeader } from "./minority-checks.ts";
 
 const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
-/** These do harm mostly together with other faults, so they are three times as likely. */
+/** These faults expose bugs mostly in combination with others, so they are injected three times as often. */
 const FREQUENT = ["lostWrites", "lostCache", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
 const KINDS = [...DISK_FAULTS, ...MISTAKES, ...FREQUENT, ...FREQUENT];
-/** What a member mends by a rebuild or a rejoin. */
+/** The faults from which a member recovers by a rebuild or a rejoin. */
 const DAMAGE = ["zeroedBlock", "misdirectedBlock", "shortFile", "missingFile", "lostCache"] as const;
-/** The longest lets the scrubbers find damage, and members act on it. */
+/** The possible pauses after a fault. The longest lets the scrubbers find damage, and members repair it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
-/** How long a cluster that may stay down is watched. */
+/** How long to wait for a cluster that is allowed to stay down. */
 const GRACE_MS = 10_000;
-/** For an election and a few calls. */
+/** The delay between stopping or starting two members: enough for an election and a few calls. */
 const TURN_MS = 2000;
 
 export class Round {
@@ -28,7 +28,7 @@ export class Round {
   readonly #site: Site;
   readonly #clients: Clients;
   readonly #context: FaultContext;
-  /** Gets most faults. Often it is the first machine, whose flags may differ from those of the others. */
+  /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
   readonly #victim: Machine;
   readonly #undos: Undo[] = [];
 
@@ -73,7 +73,7 @@ export class Round {
     return isHealthy;
   }
 
-  /** As `run`, with one damaged file and no other fault. That costs little time, and excuses nothing in a cluster of several members. */
+  /** Runs a round with a single damaged file. It is fast, and a cluster of several members must always recover fully. */
   async runShort(): Promise<boolean> {
     const { random, settings } = this.#site.environment;
     const kind = random.pick(DAMAGE);
@@ -83,7 +83,7 @@ export class Round {
     await this.#inject(kind, this.#victim);
     while (this.#undos.length > 0) await this.#undoOne();
     const isHealthy = await this.#recover();
-    // The next start would rejoin, and so hide a rebuild that leaves unusable files.
+    // No start may fail on damage. The next start would rejoin, which would hide a rebuild that leaves unusable files.
     check("Damage is repaired", damagedStarts.length === before, () => {
       return `${host} exits beside intact members: ${damagedStarts.at(-1)}`;
     });
@@ -132,7 +132,7 @@ export class Round {
     return order;
   }
 
-  /** Any majority may have to decide without the other members. */
+  /** Starts the members one by one, so that the first majority must recover without the rest. */
   async #startInTurn(order: readonly Machine[]): Promise<void> {
     for (const machine of order) {
       machine.isMasked = false;
@@ -163,7 +163,7 @@ export class Round {
     if (!(await this.#awaitService())) return false;
     if (!exposure.mayLoseWrites) await site.require("the duplicate exits", () => !site.spare.isServing);
     site.spare.kill();
-    // A start finds the damage that a running member has not noticed yet.
+    // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
       (each) =>
         exposure.has(each, "impaired") || exposure.has(each, "stateLost") || exposure.has(each, "values"),

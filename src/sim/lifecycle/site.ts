@@ -23,7 +23,7 @@ import { pathOf } from "../world/clients/etcd-call.ts";
 
 const CALL_MS = 2000;
 const POLL_MS = 250;
-/** For a rebuild or a rejoin of each member in turn, and a pass of the scrubbers. */
+/** The default timeout for recovery: enough for each member to rebuild or rejoin in turn, and for a scrub pass. */
 const RECOVERY_MS = 90_000;
 
 export class Site {
@@ -31,9 +31,9 @@ export class Site {
   readonly network: RpcNetwork;
   readonly ledger: Ledger;
   readonly machines: readonly [Machine, ...Machine[]];
-  /** For a clone. */
+  /** A machine outside the cluster, for example to start a clone of a member. */
   readonly spare: Machine;
-  /** Of the operator and the clients. */
+  /** The clock of the operator and the clients. */
   readonly clock: SimProcess;
   readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
@@ -76,7 +76,7 @@ export class Site {
     if (random.chance(0.4)) await this.enableAuthentication();
   }
 
-  /** Waits until the machine serves, and takes its cluster for the real one. */
+  /** Waits until the machine serves, and from then on trusts only responses with its cluster id. */
   async adopt(machine: Machine): Promise<void> {
     await this.require(`${machine.host} serves`, async () => {
       const answer = await this.call(machine, request("KV/Range", [1, "any"]));

@@ -4,11 +4,11 @@ import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
 import { Obligations } from "./obligations.ts";
 
 const OWN_LOG = /^server_\d+\/log-/;
-/** A directory that is set aside may have a mark, too. */
+/** Matches the member's current `synced-end` file, but not one in a set-aside directory. */
 const OWN_MARK = /^server_\d+\/synced-end$/;
 
 export interface VolumeFile {
-  /** From the top of the volume. */
+  /** The path relative to the volume's root. */
   readonly path: string;
   readonly name: string;
   readonly parent: MemoryDirectory;
@@ -33,7 +33,7 @@ export class Volume {
     return filesIn(this.root, "");
   }
 
-  /** Returns the files whose content means something. */
+  /** Returns the non-empty files, except the disk reserve. */
   dataFiles(): readonly VolumeFile[] {
     return this.files().filter(({ name, file }) => name !== "reserve" && file.size > 0);
   }
@@ -61,7 +61,7 @@ export class Volume {
     this.obligations.isMarkDamaged = false;
   }
 
-  /** After a power cut, damage that leaves the marked entry readable looks like a torn write. */
+  /** Tolerates lost entries after a power cut if the log still reaches `synced-end`. Such damage looks like a torn write. */
   #waiveHiddenLoss(): void {
     if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
     const mark = this.files().find(({ path }) => OWN_MARK.test(path));

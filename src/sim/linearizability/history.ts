@@ -37,7 +37,7 @@ export interface Invocation {
 
 export interface Put extends Invocation {
   readonly kind: "put";
-  /** null: the key was deleted. */
+  /** The written value; null for a delete. */
   readonly value: Value;
   readonly outcome: PutObservation;
 }

@@ -51,7 +51,7 @@ export function checkLinearizability(operations: readonly Operation[], options: 
   return verdict;
 }
 
-/** Longer lists are cut. */
+/** An explanation lists at most this many operations per section. */
 const MAX_LINES = 12;
 
 /** The part of a history up to the completion that makes it a violation. */

@@ -29,9 +29,9 @@ export type SearchResult =
 
 /** The longest order that the search found, and what is left. */
 export interface DeadEnd {
-  /** The order. */
+  /** The accesses that were ordered, in that order. */
   readonly placed: readonly Access[];
-  /** The value of the register after it; null: one that no remaining access needs. */
+  /** The register's value after `placed`; null if no remaining access needs it. */
   readonly held: RegisterValue | null;
   /** The accesses that could not be placed, required and optional ones, by start. */
   readonly unplaced: readonly Access[];
@@ -79,7 +79,7 @@ class LinearizationSearch {
   readonly #budget: StepBudget;
   readonly #visited: VisitedStates;
   readonly #choices: Choice[] = [];
-  /** The value of the register; null: it is open. */
+  /** The register's current value; null if no remaining access needs it, so that a write comes next. */
   #held: RegisterValue | null = null;
   readonly #accesses: readonly Access[];
   #deadEnd: DeadEndNote = { placed: [], held: null, requiredCount: Infinity };
@@ -152,7 +152,7 @@ class LinearizationSearch {
     this.#pending.sweep(({ needs, sets }) => sets === null && needs === value);
   }
 
-  /** Opens the register, and places the writes that the next write hides. */
+  /** Gives up the current value, and places the unread writes that the next write will overwrite. */
   #leave(): void {
     this.#held = null;
     this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.needs === 0);
@@ -194,7 +194,7 @@ class LinearizationSearch {
       return false;
     });
     const urgencyOf = (value: RegisterValue): number => urgency.get(value) ?? Infinity;
-    // Infinity - Infinity is NaN.
+    // `|| 0` handles two values without a deadline: Infinity - Infinity is NaN.
     const byUrgency = [...writes.keys()].toSorted((a, b) => urgencyOf(a) - urgencyOf(b) || 0);
     return byUrgency.map((value) => writes.get(value)).filter((write) => write !== undefined);
   }

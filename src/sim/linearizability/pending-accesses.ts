@@ -61,7 +61,7 @@ class Link {
 
 class PendingAccess {
   readonly access: Access;
-  /** Its number among the required accesses, or among the optional ones. */
+  /** The index of this access in the bit set `placedRequired` or `placedOptional`. */
   readonly bit: number;
   readonly start = new Link(this, null);
   readonly end = new Link(null, this);
@@ -104,7 +104,7 @@ export class PendingAccesses {
     return this.#placed.length;
   }
 
-  /** The order so far. */
+  /** The accesses that are linearized so far, in order. */
   get placed(): readonly Access[] {
     return this.#placed.map(({ access }) => access);
   }
@@ -148,7 +148,7 @@ export class PendingAccesses {
     }
   }
 
-  /** Removes the start last, because the sweep continues from it. */
+  /** Appends an access to the order. Its start link is removed last, because `sweep` continues from that link. */
   #place(pending: PendingAccess): void {
     if (pending.access.required) pending.end.remove();
     pending.start.remove();

@@ -18,11 +18,11 @@ import { completedAt, describeOperation, type Operation, type Value } from "./hi
 export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
-  /** The number of accesses that need it. */
+  /** The number of unplaced accesses that read this value. */
   needs: number;
-  /** The number of required accesses that need it. */
+  /** The number of unplaced accesses that read this value and certainly took effect. */
   requiredNeeds: number;
-  /** The number of accesses that set it. */
+  /** The number of unplaced accesses that write this value. */
   setters: number;
 }
 
@@ -41,7 +41,7 @@ export interface Access {
 }
 
 export interface Register {
-  /** Sorted by start. */
+  /** The accesses, sorted by start time. */
   readonly accesses: readonly Access[];
   /** The value at the start: the key is missing. */
   readonly initial: RegisterValue;

@@ -16,7 +16,7 @@ export const COMPACTED = "mvcc: required revision has been compacted";
 export const FUTURE_REVISION = "mvcc: required revision is a future revision";
 export const LEASE_NOT_FOUND = "requested lease not found";
 
-/** A response of any kind. What it does not have is 0, false or empty. */
+/** A response of any kind. Fields that do not apply to the kind are 0, false or empty. */
 export interface ModelResponse {
   readonly revision: Revision;
   /** What a range has found, or what a put or a delete has replaced. */
@@ -36,7 +36,7 @@ export const EMPTY_RESPONSE: ModelResponse = {
   responses: [],
 };
 
-/** A string is the text of etcd's error. Then nothing changes. */
+/** The response and the changes of an operation, or the text of etcd's error if it is refused. */
 export type ModelOutcome =
   string | { readonly response: ModelResponse; readonly changes: readonly KeyValue[] };
 
@@ -99,7 +99,7 @@ const MISSING: KeyValue = { key: "", value: "", createRevision: 0, modRevision: 
 
 class Evaluation {
   readonly changes: KeyValue[] = [];
-  /** The first one. */
+  /** The first error that the operation has met, if any. */
   refusal: string | null = null;
   readonly #state: ModelState;
 
@@ -129,7 +129,7 @@ class Evaluation {
     }
   }
 
-  /** Comparisons see no change of their transaction, also those of an inner one. */
+  /** Evaluates a comparison against the state before the transaction, even if it belongs to a nested transaction. */
   #holds({ range, field, relation, operand: given }: Comparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
     const pairs = this.#state.history.rangeAt(range, this.#state.revision);

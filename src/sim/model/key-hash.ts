@@ -1,4 +1,4 @@
-/** The numbers that HashKV answers. */
+/** Computes the hashes that HashKV must return. */
 import { crc32 } from "node:zlib";
 import { crc32c } from "../../base/crc/crc32c.ts";
 import { encodeMessage } from "../../base/protobuf/message-writer.ts";
@@ -7,7 +7,7 @@ import type { KeyHistory, KeyValue } from "./key-history.ts";
 
 const EVERYTHING = { start: "", end: null };
 
-/** Before cluster version 3: a hash of the keys of the revision. */
+/** Returns the hash that is used below cluster version 3: a CRC of the key-value pairs at `revision`. */
 export function hashOfKeys(history: KeyHistory, revision: Revision): number {
   const texts = history.rangeAt(EVERYTHING, revision).map((pair) => {
     const { key, value, lease, version, createRevision, modRevision } = pair;
@@ -16,7 +16,7 @@ export function hashOfKeys(history: KeyHistory, revision: Revision): number {
   return crc32(`${revision}${texts.join("")}`) || 1;
 }
 
-/** As etcd: a hash of the entries of a snapshot, of which the compacted ones count only if `revision` still has them. */
+/** Returns etcd's hash of all stored versions up to `revision`. A compacted version counts only if it is still current there. */
 export function hashOfEntries(history: KeyHistory, revision: Revision, compacted: Revision): number {
   const present = history.rangeAt(EVERYTHING, revision);
   const entries = [

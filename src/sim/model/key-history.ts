@@ -48,7 +48,7 @@ export class KeyHistory {
     return this.#revision;
   }
 
-  /** In their order. The list grows. */
+  /** All changes in revision order. Later changes are appended to the same array. */
   get changes(): readonly ModelChange[] {
     return this.#changes;
   }

@@ -7,7 +7,7 @@ import type { ModelPoint, StoreModel } from "./store-model.ts";
 
 type Readable = Pick<ModelPoint, "revision" | "compactedRevision">;
 
-/** Returns the changes of all pages. */
+/** Returns the changes that a history query must yield across all of its pages. */
 export function changesFor(
   history: KeyHistory,
   query: ChangesQuery,
@@ -51,7 +51,7 @@ export function authorAt({ entries }: StoreModel, revision: Revision): Omit<Stam
   return { address, user, lease, isExpiry: lease !== 0n && command?.routed === null };
 }
 
-/** Returns all children in the order of the answer, also those without a present key. */
+/** Returns the keys and sub-prefixes that a Sizes query must list, in order, including those that have only history. */
 export function childrenFor(
   history: KeyHistory,
   query: SizesQuery,

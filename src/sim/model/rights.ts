@@ -11,7 +11,7 @@ export const TOKEN_LIFETIME_MS = 3000;
 
 export type Verdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
 
-/** What a token was issued for. */
+/** The credentials for which an auth token was issued. */
 export interface Login {
   readonly user: string;
   readonly password: string;
@@ -78,7 +78,7 @@ export function toKey(kind: Access, key: string): Right {
   return { kind, range: { start: key, end: `${key}\0` } };
 }
 
-/** Returns the rights for both branches, whichever runs. */
+/** Returns the permissions that an operation needs. A transaction needs those of both branches. */
 export function rightsFor(operation: Operation): readonly Right[] {
   if (operation.kind === "range") return [{ kind: "read", range: operation.range }];
   if (operation.kind === "transaction") {

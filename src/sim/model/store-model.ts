@@ -1,5 +1,5 @@
 /**
- * The store that the committed log must make, by the rules of etcd. Everything that servers store or answer is compared with it.
+ * A reference model that applies the committed log by etcd's rules. Everything that servers store or answer is compared with it.
  * So this folder takes only types from the engine: a bug in shared code would be on both sides.
  */
 import type { ByteString } from "../../base/byte-string.ts";
@@ -27,11 +27,11 @@ export const NOSPACE = 1;
 export interface ModelLease {
   readonly ttlSeconds: number;
   readonly grantIndex: LogIndex;
-  /** What a leader has saved of its time; null: nothing. */
+  /** The remaining TTL that a leader has checkpointed; null if none has. */
   savedSeconds: number | null;
 }
 
-/** What decides about rights and limits after an entry. */
+/** The model's revisions, users and limits after a log entry. */
 export interface ModelPoint {
   readonly index: LogIndex;
   readonly revision: Revision;
@@ -58,9 +58,9 @@ export class StoreModel implements ModelState {
   readonly leases = new Map<LeaseId, ModelLease>();
   /** The members that have the alarm NOSPACE. */
   readonly alarms = new Set<string>();
-  /** After each change of users and roles. */
+  /** Every state that the users and roles have had, oldest first. */
   readonly userStates: Users[] = [ORIGIN.users];
-  /** The commands so far, without repetitions. */
+  /** The commands applied so far, without deduplicated retries. */
   readonly entries: ModelEntry[] = [];
   readonly #timesPut = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
@@ -87,7 +87,7 @@ export class StoreModel implements ModelState {
     return this.entries.at(-1) ?? ORIGIN;
   }
 
-  /** Returns the point after the entry `index`, and all later points. */
+  /** Returns the model's state after the entry `index`, and after each later entry. */
   pointsFrom(index: LogIndex): readonly [ModelPoint, ...ModelEntry[]] {
     const at = this.entries.findLastIndex((entry) => entry.index <= index);
     return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];

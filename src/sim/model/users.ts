@@ -9,7 +9,7 @@ export interface Users {
   epoch: number;
   /** The roles of each user. */
   readonly users: Map<string, Set<string>>;
-  /** By user. Clients never set the same password twice. */
+  /** Each user's password. Clients never set the same password twice. */
   readonly passwords: Map<string, string | null>;
   /** The permissions of each role, by their ranges. */
   readonly roles: Map<string, Map<string, Permission>>;

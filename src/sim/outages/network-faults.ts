@@ -1,4 +1,4 @@
-/** The everyday events of names, addresses and connections. None of them is taken back before the majority has to serve. */
+/** Faults of DNS, IP addresses and connections. The majority must serve again while they last. */
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { Machine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -28,7 +28,7 @@ export const NETWORK_FAULT_ACTIONS: Readonly<Record<NetworkFault, (scene: Scene)
       ]);
   },
 
-  /** Its name stays stale, so only the member itself can tell the others. */
+  /** Moves one member to a new IP address. DNS stays stale, so the member itself must tell the others. */
   async oneMoved(scene) {
     const machine = scene.site.environment.random.pick(scene.majority);
     if (!scene.hasMoves) await move(scene, new Map([[machine, unusedIp(scene)]]));
@@ -85,7 +85,7 @@ function unusedIp({ site }: Scene): string {
   return `ip${site.environment.random.int(0, 2 ** 30)}`;
 }
 
-/** After a move, the members may not have learnt the new addresses yet, and then could not reach each other. */
+/** Breaks DNS for some members. After an address change DNS is only slowed, because members may need it to find each other. */
 function failNames(scene: Scene, fault: NameFault): void {
   if (scene.hasMoves && fault !== "slow") return;
   for (const { host } of someOf(scene)) scene.site.network.addresses.faults.set(host, fault);
@@ -113,7 +113,7 @@ async function correctNames({ site }: Scene): Promise<void> {
   site.network.addresses.faults.clear();
 }
 
-/** A machine without power closes no connection. */
+/** Cuts a machine's power without closing its connections, so peers get no reset. */
 export function unplug(site: Site, machine: Machine): void {
   site.network.forget(machine.host);
   machine.losePower();

@@ -1,6 +1,7 @@
 /**
- * Checks liveness among names and changing addresses: while a majority with intact files can reach each other, its members serve within a
- * bound, and none exits. As in TigerBeetle's simulator, the other faults stay, because healing everything hides what waits for them.
+ * Checks liveness under DNS and address faults: a connected majority with intact files serves within a deadline, and
+ * none of its members exits. As in TigerBeetle's simulator, the faults stay during the check, because healing them
+ * would hide code that waits for them to end.
  */
 import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";
@@ -10,14 +11,14 @@ import type { Site } from "../lifecycle/site.ts";
 import { PHASE } from "../trace.ts";
 import { NETWORK_FAULT_ACTIONS, unplug, type Scene } from "./network-faults.ts";
 
-/** For an attempt to connect that has just begun, a slow lookup, and a few elections. */
+/** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
 const SERVICE_MS = 10_000;
-/** For all members to connect to each other, and to save the addresses. */
+/** The time that members get before a round to connect to each other and save their peers' addresses. */
 const SETTLING_MS = 5000;
 
 type Faults = readonly [NetworkFault, ...NetworkFault[]];
 
-/** Rejects with Violation. */
+/** Injects network faults, checks that the majority serves, and heals. Rejects with Violation. */
 export async function runOutageRound(site: Site, clients: Clients, kinds: Faults): Promise<void> {
   const { random, faults, record } = site.environment;
   clients.areWriting = false;
@@ -54,7 +55,7 @@ async function leaderFirst(site: Site): Promise<readonly Machine[]> {
   return [...new Set([...leaders, ...site.machines])];
 }
 
-/** The very next call succeeds, in less time than the deadline of a message between members. */
+/** Silently drops a follower's connections. Its very next put must succeed, sooner than a peer message would time out. */
 async function checkForgottenConnections(site: Site, clients: Clients, follower: Machine): Promise<void> {
   site.record(`a firewall forgets the connections of ${follower.host}`);
   site.network.forget(follower.host);

@@ -9,7 +9,7 @@ import type { RecordedMessage } from "./recording.ts";
 /** How long a message travels, unless a scenario holds it back. */
 export const LATENCY_MS = 20;
 
-/** A message takes half a second on the screen. */
+/** Virtual milliseconds per second of playback, chosen so that a message takes half a second on screen. */
 const PACE = 2 * LATENCY_MS;
 
 /** Records the cluster of a scenario, or the live one. */

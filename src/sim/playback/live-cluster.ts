@@ -10,7 +10,7 @@ import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
 import type { Recording, ServerState } from "./recording.ts";
 
 const SIZE = 5;
-/** Gives the election timeouts of the Raft paper, 150 to 300 ms. */
+/** This tick length gives the election timeouts of the Raft paper, 150 to 300 ms. */
 const TICK_MS = 15;
 const HEARTBEAT_TICKS = 5;
 /** How far the user can rewind: five minutes at normal speed. */

@@ -26,7 +26,7 @@ export class Player {
     return this.#motion?.until === Infinity;
   }
 
-  /** Whether it plays, or is within a step. */
+  /** Whether playback is running or a single step is being animated. */
   get isMoving(): boolean {
     return this.#motion !== null;
   }
@@ -46,7 +46,7 @@ export class Player {
     this.#motion = null;
   }
 
-  /** Jumps to the end of the recording. A player that plays goes on from there. */
+  /** Jumps to the end of the recording, without pausing playback. */
   jumpToEnd(): void {
     this.finishStep();
     this.#at = this.recording.end;
@@ -69,7 +69,7 @@ export class Player {
     this.seek(this.recording.stops.findLast((at) => at < this.#at) ?? 0);
   }
 
-  /** Moves on by so many seconds of real time. */
+  /** Advances playback by `seconds` of real time. */
   advance(seconds: number): void {
     if (this.#motion === null) return;
     const { until, pace } = this.#motion;

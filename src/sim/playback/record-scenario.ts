@@ -1,4 +1,4 @@
-/** A scenario has an order, but no clock. Its recording gives every command, tick and message the time to be seen. */
+/** Records a scenario for playback. Scenarios have no clock, so each command, tick and message gets a display duration. */
 import { defined } from "../../base/assert.ts";
 import type { Message } from "../scenario/cluster.ts";
 import type { ScenarioCluster, ScenarioObserver } from "../scenario/scenario-cluster.ts";
@@ -10,7 +10,7 @@ const COMMAND_MS = 16;
 const TICK_MS = 1;
 /** Lets new messages leave their server before a step ends. */
 const AFTER_LINE_MS = 8;
-/** The title and the rules that the scenario covers. */
+/** The number of comment lines to skip at the top of a scenario: its title, and the rules that it covers. */
 const HEADER_LINES = 2;
 
 /** A line with commands. */
@@ -68,7 +68,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   endLine(): number {
     this.#pass(AFTER_LINE_MS);
     this.addStop();
-    // These messages may never be delivered.
+    // Keep undelivered messages in flight on screen, because the scenario may never deliver them.
     for (const message of this.cluster.messages)
       this.recorded(message).endsAt = this.recording.end + LATENCY_MS;
     return this.recording.end;

@@ -1,4 +1,4 @@
-/** The simulator needs Bun, so this file does not run in a browser. */
+/** Records a simulated seed for playback. The simulator needs Bun, so this file does not run in a browser. */
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { SimulationSettings } from "../settings.ts";

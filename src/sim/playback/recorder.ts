@@ -117,7 +117,7 @@ export class Recorder {
   }
 }
 
-/** What a server loses with its process. */
+/** The volatile part of a server's state, as it is shown while the server is down. */
 export const DOWN = { role: "down", leaderId: null, commitIndex: 0, timer: null, remark: null } as const;
 
 export function stateOf(status: RaftStatus): StateWithoutLog {

@@ -41,9 +41,9 @@ export interface ServerState {
   readonly lastIndex: LogIndex;
   readonly durableIndex: LogIndex;
   readonly commitIndex: LogIndex;
-  /** The position of its last entry in `entries`, or null. */
+  /** The position of the server's last log entry in `Recording.entries`, or null. */
   readonly lastEntry: number | null;
-  /** What remains of its election timeout, as a share of the longest one. null: there is none, or it is not known. */
+  /** The remaining election timeout, as a fraction of the longest one; null for a leader, or if unknown. */
   readonly timer: number | null;
   /** What is unusual about the server, such as "disk full"; or null. */
   readonly remark: string | null;
@@ -58,7 +58,7 @@ export interface RecordedEntry {
 }
 
 export interface RecordedMessage {
-  /** Not the id of a server if a scenario has sent the request by hand. */
+  /** The sender's id; -1 for a hand-written request of a scenario. */
   readonly from: MemberId;
   readonly to: MemberId;
   readonly topic: "vote" | "heartbeat" | "entries" | "other";
@@ -66,13 +66,13 @@ export interface RecordedMessage {
   readonly text: string;
   readonly sentAt: number;
   endsAt: number;
-  /** It gets only halfway. */
+  /** Whether the message is lost. It is then drawn travelling only halfway. */
   isLost: boolean;
 }
 
 export interface RecordedEvent {
   readonly text: string;
-  /** It happens so often that it would hide the other events. */
+  /** Whether the event is so frequent that listing it would hide the others. */
   readonly isRoutine: boolean;
 }
 

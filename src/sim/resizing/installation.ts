@@ -11,7 +11,7 @@ import { StatefulSet } from "./stateful-set.ts";
 
 const MAX_DISTURBANCE_MS = 6000;
 const RESIZE_MS = 60_000;
-/** About as many as a founding or a force has. */
+/** Roughly the number of file operations in a bootstrap or a forced recovery. */
 const MAX_OPERATIONS = 90;
 
 export class Installation {
@@ -20,7 +20,7 @@ export class Installation {
   readonly clients: ServiceClients;
   /** The volume that each pod has lost last. */
   readonly lostVolumes: Map<Machine, Volume> = new Map();
-  /** Of the leader, at the end of the last `settle`. */
+  /** The leader's status when the cluster last reached its desired size. */
   #settled: ServerStatus | null = null;
 
   constructor(site: Site, outcomes: Outcomes, hasPlatform: boolean = true) {
@@ -39,7 +39,7 @@ export class Installation {
     return true;
   }
 
-  /** Cuts the pod's power after one of its next changes of a file, or at the next swap of the record. */
+  /** Cuts the pod's power at a random upcoming file operation, or at the next update of the cluster record in Kubernetes. */
   crashSoon(pod: Machine): void {
     const { random, timeline } = this.site.environment;
     const { platform } = this.set;
@@ -55,7 +55,7 @@ export class Installation {
     };
   }
 
-  /** Perhaps disturbs the platform, the names or a pod, and resolves when that has ended. */
+  /** May inject a temporary fault into the API server, DNS or a pod. Resolves when it has ended. */
   async disturb(): Promise<void> {
     const { site, set } = this;
     const { random } = site.environment;
@@ -110,7 +110,7 @@ export class Installation {
     });
   }
 
-  /** A member that was removed and has joined again has another id. */
+  /** Checks that no voter was removed needlessly. Compares ids, because a member that is removed and rejoins gets a new one. */
   #checkKept(before: ServerStatus, after: ServerStatus): void {
     for (const { host, address } of this.site.machines.slice(0, Math.max(3, this.set.leastSize))) {
       const voter = before.members.find((member) => member.voter && member.address === address);

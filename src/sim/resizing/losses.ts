@@ -1,4 +1,7 @@
-/** The losses that need an operator, who runs the command that a pod has logged, and never takes an order back. */
+/**
+ * Data losses that need an operator. The operator issues the recovery order (`recover=…`) that a pod logs, and never
+ * withdraws it.
+ */
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { keepSendingRestore } from "../../server/lifecycle/steps/restore-transfer.ts";
@@ -10,12 +13,12 @@ import type { Installation } from "./installation.ts";
 
 const ORDER = /recover=([^\s"']+)/;
 const SCALE = /--replicas=(\d+)/;
-/** Longer than the timeout of a client. */
+/** The time until all in-flight calls have ended: longer than a client's timeout. */
 export const CALLS_END_MS = 2500;
 const REPEAT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 
-/** Resolves to the first group of the pattern in the latest line that has it. */
+/** Waits for a pod to log a line that matches `pattern`, and resolves to the first capture group of the latest match. */
 export async function advised({ site, set }: Installation, pattern: RegExp): Promise<string> {
   const find = (): string | undefined => set.log.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
   await site.require(`a pod logs ${pattern.source}`, () => find() !== undefined);
@@ -30,7 +33,10 @@ export async function shrinkTooFar(installation: Installation): Promise<void> {
   await set.scale(size);
 }
 
-/** A single member grows to three. Then its first pod gets a copy from before, while the others are silent. It needs no operator. */
+/**
+ * Grows one member to three, then rolls pod 0 back to its single-member files while the others are cut off. The cluster
+ * must recover without an operator.
+ */
 export async function returnLoneCopy(installation: Installation): Promise<void> {
   const { site, set } = installation;
   const [first] = site.machines;
@@ -55,7 +61,7 @@ export async function loseMajority(installation: Installation): Promise<void> {
   for (const pod of survivors) await site.require(`${pod.host} has all writes`, () => clients.readAll(pod));
   await site.sleep(SYNC_MS);
   if (installation.happens("orderOutdated", 0.3)) await orderTooLate(installation, lost);
-  // Its node is gone, so the order must name it.
+  // Sometimes one lost pod never starts, as if its node were gone. The recovery order must then name that pod.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
   for (const pod of stuck) pod.isMasked = true;
   await loseVolumes(installation, lost, kept);
@@ -96,7 +102,7 @@ function asFreshStart(order: string): string {
   return order.replace(":restore", ":empty");
 }
 
-/** Volumes seem lost, and return before the order arrives. It must not act at the next loss. */
+/** Issues a recovery order after the missing volumes have returned. The stale order must not apply to the next loss. */
 async function orderTooLate(installation: Installation, pods: readonly Machine[]): Promise<void> {
   const { site, set } = installation;
   const volumes = new Map(pods.map((pod) => [pod, set.replaceVolume(pod, new Volume())]));
@@ -120,7 +126,7 @@ async function loseVolumes(
   set.log = [];
 }
 
-/** Gives the advised order, or the next one if the advice changes. `prepare` returns what the operator makes of it. */
+/** Issues the recovery order that the pods last logged, until the cluster is replaced. `prepare` may edit the order first. */
 async function recover(
   installation: Installation,
   founders: readonly Machine[],

@@ -1,7 +1,9 @@
 /**
- * A run whose members join by themselves, as the pods of a StatefulSet or without a platform. Each round has one event, perhaps with a disturbance beside it.
- * At most one cluster accepts writes, and only an order loses any (service-clients.ts). No pod exits in a loop (stateful-set.ts). The
- * wanted size is reached, and wanted members stay (installation.ts).
+ * A resizing run tests --auto-join, in a StatefulSet or without Kubernetes. Each round has one event, and perhaps a
+ * concurrent fault. It checks that:
+ * - at most one cluster accepts writes, and only an operator's recovery order loses any (service-clients.ts)
+ * - no pod is in a crash loop (stateful-set.ts)
+ * - the desired size is reached, and no member is removed needlessly (installation.ts)
  */
 import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
@@ -19,7 +21,7 @@ const SILENCE_MS = 12_000;
 const ADVISED_FORCE = /(?:recover=|--replace-cluster )\S+:force:/;
 
 const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
-  /** A change may overtake the one before it. */
+  /** Scales up to three times, without waiting for the previous resize to finish. */
   async resized({ site, set }) {
     const { random } = site.environment;
     for (let left = random.pick([1, 1, 2, 3]); left > 0; left--) {
@@ -48,13 +50,13 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
     site.cutOff.add(host);
     await site.sleep(SILENCE_MS);
     site.cutOff.delete(host);
-    // Such an order would make the majority drop its writes.
+    // The isolated pod must not advise a forced recovery, which would discard the majority's writes.
     const isHasty = (line: string): boolean => line.startsWith(`${host}:`) && ADVISED_FORCE.test(line);
     check("One cluster", !set.log.some(isHasty), () => `${host} advises a force in a short partition`);
   },
 
   async recordDeleted({ site, set: { platform } }) {
-    // Only the record knows which clusters were replaced, and which order is void.
+    // Keep the cluster record once a recovery was ordered: nothing else lists the replaced clusters and stale orders.
     if (platform.order === "") platform.record = null;
     await site.require("the record exists again", () => platform.record !== null);
   },
@@ -64,7 +66,7 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
     lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
   },
 
-  /** Its files are retired, or of a removed member, or of a replaced cluster. */
+  /** Gives a pod an old volume back, from a former incarnation, a removed member or a replaced cluster. */
   async volumeReturned(installation) {
     const { set, lostVolumes } = installation;
     const found = lostVolumes.entries().find(([pod]) => set.pods.includes(pod));
@@ -98,7 +100,7 @@ const WITHOUT_PLATFORM: readonly ResizingEvent[] = [
   "majorityLost",
 ];
 
-/** Rejects with Violation. */
+/** Creates a cluster with --auto-join and runs the rounds. Rejects with Violation if a check fails. */
 export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: number): Promise<void> {
   const { random, settings, faults, record } = site.environment;
   const hasPlatform = settings.lifecycle?.includes("withoutPlatform") !== true || random.chance(0.6);
@@ -124,7 +126,8 @@ export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: 
     }
     record({ subject: PHASE, what: kind });
     faults.count(kind);
-    // Without a record, founders that lose their disks while they cannot hear the others begin an empty cluster.
+    // Inject no extra fault here: without Kubernetes, wiped bootstrap members that cannot reach the rest start an empty
+    // cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
     await Promise.all([isUndisturbed ? null : installation.disturb(), EVENTS[kind](installation)]);
     await installation.settle();

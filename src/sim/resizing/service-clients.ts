@@ -9,11 +9,11 @@ import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
 const MAX_PAUSE_MS = 800;
 
 export class ServiceClients {
-  /** Whether one further cluster may acknowledge writes: the first one, or that of an order. */
+  /** Whether one new cluster id may acknowledge writes: at the bootstrap, or after a recovery order. */
   expectsNewCluster = true;
   readonly #site: Site;
   readonly #outcomes: Outcomes;
-  /** Those that have acknowledged a write, the present one last. */
+  /** The ids of the clusters that have acknowledged a write, the current one last. */
   readonly #clusters: bigint[] = [];
   #writes = 0;
 

@@ -1,4 +1,4 @@
-/** The API server of a resizing run. It can be down, lose answers, and apply a swap after its caller has given up. */
+/** A simulated Kubernetes API server. It can be down, lose responses, and apply an update after its caller has timed out. */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
@@ -13,7 +13,7 @@ export class SimPlatform {
   isDown = false;
   /** The probability that a call takes effect, and its caller gets no answer. */
   loss = 0;
-  /** Called when a swap arrives. */
+  /** Called when a compare-and-swap of the cluster record arrives. */
   onSwap: () => void = () => {};
   readonly #environment: Environment;
   #versions = 0;

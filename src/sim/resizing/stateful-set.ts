@@ -11,7 +11,7 @@ import { SimPlatform } from "./sim-platform.ts";
 
 const GRACE_MS = 30_000;
 const FOUNDERS = 3;
-/** A pod may find its files retired, and then its member removed or its cluster replaced. */
+/** More exits in a round count as a crash loop. A pod may exit for outdated files, its removal, and a replaced cluster. */
 const MAX_EXITS = 3;
 
 const PEERS: PeerList = {
@@ -31,17 +31,17 @@ function peerAt(ordinal: number): PeerName {
 export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
-  /** Without a platform, the order in the flags of each pod. Default: that of `platform`. */
+  /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.order`. */
   readonly orders: Map<Machine, string> = new Map();
   /** What the pods have logged since `forgetPast`. */
   log: string[] = [];
-  /** The least size since `forgetPast`, other than 0. */
+  /** The smallest nonzero replica count since `forgetPast`. */
   leastSize = Infinity;
   readonly #site: Site;
   readonly #terminating = new Set<Machine>();
   readonly #exits = new Map<Machine, number>();
 
-  /** Without a platform, the pods are the services of a compose file, and get the order as flags. */
+  /** If `hasPlatform` is false, the pods act as Docker Compose services, and get recovery orders through a flag. */
   constructor(site: Site, hasPlatform: boolean = true) {
     this.#site = site;
     this.hasPlatform = hasPlatform;

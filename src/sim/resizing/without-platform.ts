@@ -1,4 +1,4 @@
-/** Losses of members that join by themselves without Kubernetes. The operator copies the printed order into the flags, member by member. */
+/** Majority loss with --auto-join outside Kubernetes. The operator adds the logged --replace-cluster flag member by member. */
 import { SYNC_MS } from "../lifecycle/disasters.ts";
 import type { Machine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
@@ -9,11 +9,11 @@ const FLAG = /--replace-cluster ([^\s"'\\]+)/;
 const REPEAT_MS = 40_000;
 const CUT_OFF_MS = 12_000;
 
-/** Each lost member has an empty disk, or is down, and returns with its files and the order while the others are cut off. */
+/** Wipes or stops a majority, and recovers. Stopped members return with --replace-cluster while the survivors are cut off. */
 export async function loseMajorityWithoutPlatform(installation: Installation): Promise<void> {
   const { site, set, clients } = installation;
   const { random } = site.environment;
-  // Half of the time, the founders are lost.
+  // Half of the time, lose the lowest ordinals, which are the bootstrap members.
   const pods = random.chance(0.5) ? set.pods.toReversed() : random.shuffle(set.pods);
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
@@ -40,7 +40,7 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
   site.cutOff.clear();
 }
 
-/** Resolves to the order after which a survivor has acknowledged a write. Some members may get it late, or never. */
+/** Restarts members with the advised --replace-cluster value, some late or never. Resolves to it once a write succeeds. */
 async function followAdvice(installation: Installation, survivors: readonly Machine[]): Promise<string> {
   const { site, set, clients } = installation;
   const { random } = site.environment;

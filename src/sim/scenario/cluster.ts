@@ -1,5 +1,5 @@
 /**
- * Several cores with their disks and the messages between them. The caller decides when a message is delivered, a write
+ * Several Raft cores with their disks and the messages between them. The caller decides when a message is delivered, a write
  * becomes durable or time passes. Each call has one outcome at its sender, a reply or a loss, but the request may still
  * arrive later, or twice. After every step all safety checks run.
  */
@@ -51,7 +51,7 @@ export class Cluster {
   readonly servers: ManualServer[];
   readonly checker = new SafetyChecker();
   readonly random: Random;
-  /** In flight, oldest first. */
+  /** The messages in flight, oldest first. */
   messages: Message[] = [];
   readonly #down = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
@@ -167,7 +167,7 @@ export class Cluster {
     this.act(id, (server) => server.tick(ticks));
   }
 
-  /** See ManualServer.propose. */
+  /** Proposes commands at server `id`. Returns false if one is not accepted. */
   propose(id: MemberId, ...commands: readonly string[]): boolean {
     return this.act(id, (server) => server.propose(...commands));
   }
@@ -190,7 +190,7 @@ export class Cluster {
     this.act(id, (server) => server.persist(count));
   }
 
-  /** See ManualServer.compact. */
+  /** Takes a snapshot at `index` on server `id`, and discards its log up to `through`. */
   compact(id: MemberId, through: LogIndex, index?: LogIndex): boolean {
     return this.act(id, (server) => server.compact(through, index));
   }

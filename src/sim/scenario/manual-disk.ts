@@ -9,7 +9,7 @@ import type { Random } from "../../base/random.ts";
 
 type Group = Persist & { readonly sequence: number };
 
-/** A server's disk. Groups become durable in order, and only when `complete` is called. */
+/** A server's disk in a scenario. Batches of writes become durable in order, and only when `complete` is called. */
 export class ManualDisk {
   hardState: HardState;
   /** The position before the first one of `entries`. */
@@ -20,9 +20,9 @@ export class ManualDisk {
   configuration: Configuration;
   /** The configurations of the snapshots that were received, by index. */
   readonly received = new Map<LogIndex, Configuration>();
-  /** While it is full, nothing becomes durable. */
+  /** Whether the disk is full. No write becomes durable meanwhile. */
   full = false;
-  /** Not durable yet, oldest first. */
+  /** The batches of writes that are not durable yet, oldest first. */
   #pending: Group[] = [];
 
   constructor({ hardState, log, snapshot, configuration }: PersistentState) {
@@ -68,7 +68,7 @@ export class ManualDisk {
     this.#pending.push(group);
   }
 
-  /** Makes the `count` oldest groups durable, and returns the sequence number of the last one. */
+  /** Makes the `count` oldest write batches durable, and returns the sequence number of the last one. */
   complete(count: number): number {
     const done = this.#pending.splice(0, count);
     for (const step of done.flatMap((group) => this.#stepsOf(group))) step();
@@ -101,7 +101,7 @@ export class ManualDisk {
     return index === this.base.index || this.entryAt(index)?.term === term;
   }
 
-  /** Returns the steps of a group in the order that batch.ts requires: the hard state, then the writes. */
+  /** Returns the steps of a write batch in the order that batch.ts requires: the hard state, then the log. */
   #stepsOf({ hardState, writes }: Group): readonly (() => void)[] {
     const steps = writes.flatMap((write) => this.#stepsOfWrite(write));
     return hardState === null ? steps : [() => void (this.hardState = hardState), ...steps];

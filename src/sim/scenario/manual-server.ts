@@ -1,5 +1,5 @@
 /**
- * A single core that is driven by hand. Every call is one turn: it passes its inputs to the core and carries out
+ * A single Raft core that is driven by hand. Every call is one turn: it passes its inputs to the core and carries out
  * the batch. Writes become durable only with `persist`. After each turn the invariants of one server are checked, and
  * that no message claims something that is not durable.
  */
@@ -24,18 +24,18 @@ import { command } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
 import { ManualDisk } from "./manual-disk.ts";
 
-/** By default server 0 of {0, 1, 2}, with an empty log, in the last term of its log, without a vote. */
+/** A server's initial state. The default is server 0 of {0, 1, 2}, with an empty log, the log's last term and no vote. */
 export interface ServerSpec {
   readonly id?: MemberId;
   readonly voters?: readonly MemberId[];
   /** The configuration at `base`. Replaces `voters`. */
   readonly configuration?: Configuration;
-  /** The position of its snapshot. `log` continues after it. */
+  /** The position of the server's snapshot. `log` continues after it. */
   readonly base?: SnapshotPosition;
   readonly log?: readonly Entry[];
   readonly term?: Term;
   readonly votedFor?: MemberId;
-  /** Replaces `term` and `votedFor`. */
+  /** The complete hard state. If set, it overrides `term` and `votedFor`. */
   readonly hardState?: HardState;
   readonly options?: Partial<RaftOptions>;
 }
@@ -58,15 +58,15 @@ function defaultOptions(id: MemberId): RaftOptions {
 export class ManualServer {
   readonly id: MemberId;
   readonly disk: ManualDisk;
-  /** Requests that it has sent and that `takeSent` has not returned yet, oldest first. */
+  /** The sent requests that `takeSent` has not returned yet, oldest first. */
   outbox: OutgoingRequest[] = [];
   readonly replies = new Map<RpcId, Reply>();
   readonly events: RaftEvent[] = [];
-  /** The last entry that its state machine has applied, or that the installed snapshot contains. */
+  /** The index of the last entry that was applied, or that the installed snapshot contains. */
   appliedIndex: LogIndex;
   /** All entries that batches returned as committed since the server started. */
   committed: Entry[] = [];
-  /** The outcomes of its reads. */
+  /** The read index of each finished read; null if leadership could not be confirmed. */
   readonly readIndices = new Map<ReadId, LogIndex | null>();
 
   readonly #options: RaftOptions;
@@ -100,7 +100,6 @@ export class ManualServer {
     return Array.from({ length }, (_, i) => this.#raft.entryAt(firstLogIndex + i));
   }
 
-  /** See Raft.termAt. */
   termAt(index: LogIndex): Term | null {
     return this.#raft.termAt(index);
   }
@@ -194,7 +193,7 @@ export class ManualServer {
     this.turn((raft) => raft.setDiskFull(false));
   }
 
-  /** Makes the `count` oldest groups durable. By default all groups, and those that result from them. */
+  /** Makes the `count` oldest write batches durable. By default all of them, including any that they trigger. */
   persist(count?: number): void {
     while (this.disk.canComplete) {
       const sequence = this.disk.complete(count ?? this.disk.pendingCount);
@@ -268,7 +267,7 @@ export class ManualServer {
     const request = defined(this.#requests.get(rpc), `a reply to the unknown rpc ${rpc}`);
     this.#requests.delete(rpc);
     if (request.kind === "requestVote" && request.preVote) return;
-    // On a full disk, refusals leave in a term that could not be saved. They claim nothing.
+    // With a full disk, a server may send refusals in a term that is not durable, because a refusal promises nothing.
     const termIsDurable =
       reply.term <= this.disk.hardState.currentTerm || (this.disk.full && isRefusal(reply));
     assert(termIsDurable, `server ${this.id}: it answered in term ${reply.term} before that was durable`);

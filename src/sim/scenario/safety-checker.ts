@@ -141,7 +141,7 @@ export class SafetyChecker {
     }
   }
 
-  /** A leader whose no-op is committed has at most one uncommitted change (M1, M2). */
+  /** A leader whose no-op is committed has at most one uncommitted change (rules M1, M2). */
   #checkUncommittedChanges(server: ManualServer): void {
     const { id, status } = server;
     const { role, commitIndex, noopIndex, configurationIndex } = status;

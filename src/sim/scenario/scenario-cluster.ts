@@ -28,7 +28,7 @@ export interface ScenarioSpec {
   readonly servers: readonly (Pick<ServerSpec, "base" | "log" | "term" | "votedFor"> | undefined)[];
 }
 
-/** Is called before each thing that happens in a cluster. It must not change the cluster. */
+/** Hooks that run before each command, tick and message delivery. They must not change the cluster. */
 export interface ScenarioObserver {
   beforeCommand(): void;
   beforeTick(): void;

@@ -22,7 +22,7 @@ export function configurationText(configuration: Configuration): string {
   return `{${configuration.map(({ id, voter }) => (voter ? `${id}` : `(${id})`)).join(",")}}`;
 }
 
-/** `index(term)` */
+/** Formats a log position as `index(term)`. */
 function positionText(index: LogIndex, term: Term): string {
   return `${index}(${term})`;
 }

@@ -48,7 +48,7 @@
  *     heal                     restores all links
  *
  * Requests to servers:
- *     elect ID [by IDS]        lets a server time out and stand for election; only IDS, which forget their leader, get
+ *     elect ID [by IDS]        lets a server time out and campaign; only IDS, which forget their leader, get
  *                              its vote requests
  *     propose ID WORD…         proposes commands, all in one turn
  *     read ID                  starts a linearizable read
@@ -84,7 +84,7 @@ export const INDENT = "    ";
 export interface Scenario {
   readonly title: string;
   readonly covers: string;
-  /** The whole file. */
+  /** The full text of the scenario file. */
   readonly text: string;
 }
 

@@ -1,15 +1,15 @@
-/** Faults at the standby's side for which the source must not pay (Y6). Each ends with its remedy, and rejects with Violation. */
+/** Standby faults that must not overload the source cluster (rule Y6). Each undoes its fault, or rejects with Violation. */
 import { check } from "../checks/violation.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import type { SitePair } from "./site-pair.ts";
 
 const FAR_REVISIONS = 24;
-/** An agent that forgets its debts asks for a snapshot about every 3 s. */
+/** How long the restart loop lasts. An agent whose rate limit were reset by restarts would request a snapshot every 3 s. */
 const LOOP_MS = 12_000;
 const SNAPSHOTS_IN_LOOP = 2;
 const ALARM = { activate: 1, deactivate: 2, noSpace: 1 } as const;
 
-/** The standby must keep its history, also if it catches up from a snapshot. */
+/** Lets the standby fall far behind. It must keep its history, even if it catches up from a snapshot. */
 export async function fallFarBehind(pair: SitePair): Promise<void> {
   const { workload, witness } = pair;
   await pair.settle();
@@ -21,7 +21,7 @@ export async function fallFarBehind(pair: SitePair): Promise<void> {
   check("Standby catches up", isCompacted || witness.loads === loads, () => "it was replaced without need");
 }
 
-/** Kills each agent when it asks for a snapshot, as a lack of memory does. */
+/** Kills each agent when it requests a snapshot, as an out-of-memory kill would. The requests must stay rate-limited. */
 export async function restartInLoop(pair: SitePair): Promise<void> {
   const { source, workload, witness, meter } = pair;
   await pair.settle();

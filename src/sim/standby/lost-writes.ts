@@ -1,10 +1,10 @@
-/** Sources that lose writes, of which the standby then has the only copy (Y4). */
+/** Faults in which the source cluster loses writes, so that the standby has their only copy (rule Y4). */
 import { check } from "../checks/violation.ts";
 import { emptyVolume } from "../lifecycle/disasters.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { SitePair } from "./site-pair.ts";
 
-/** Gives the machines of the source other files, after `write` has made writes that those lack. */
+/** Calls `write`, then gives the source's machines files that lack those writes. */
 type Loss = (source: Site, write: () => Promise<void>) => Promise<void>;
 
 export const rollBack: Loss = async ({ machines }, write) => {
@@ -25,14 +25,14 @@ export const empty: Loss = async (source, write) => {
   }
 };
 
-/** Ends when the standby has asked for --reload. Rejects with Violation. */
+/** Makes the source lose writes, and checks that the standby keeps them and asks for --reload. Rejects with Violation. */
 export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
   const { source, workload, witness } = pair;
   const { random } = source.environment;
   await pair.settle();
   await loss(source, async () => {
     await workload.write();
-    // Up to two leases may expire before the first key of the new history.
+    // Lose at least three revisions, because two lease expiries may recur identically in the new history.
     await workload.advanceTo(witness.revision + 3);
     await source.require("the source has a key", () => workload.putKept());
     await pair.catchUp();
@@ -43,7 +43,7 @@ export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
   if (witness.onlyCopies.length === 0) return;
   for (const machine of source.machines) machine.start();
   for (const machine of source.machines) await source.adopt(machine);
-  // Without a key that outlasts the compaction, the new history could be a true continuation.
+  // Write a key that survives compaction. Without one, the new history could look like a continuation of the old.
   await source.require("the source has a key", () => workload.putKept());
   await workload.write();
   if (random.chance(0.7)) {
@@ -61,7 +61,7 @@ export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
   pair.hasParted = true;
 }
 
-/** Compacts the standby's revision, and lets the log outgrow the former one by entries that make no revision. */
+/** Disguises the rollback: repeated compactions remove the standby's revision at the source, and raise its log index. */
 async function hideLoss({ source, workload }: SitePair): Promise<void> {
   source.record("compacts the new history");
   for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();

@@ -67,13 +67,13 @@ export class SitePair {
     if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
   }
 
-  /** As `catchUp`, and afterwards no --reload is in progress. */
+  /** Stops any agent that was started with --reload, then waits until the standby has caught up. */
   async settle(): Promise<void> {
     if (this.#mayReload) await this.endAgents();
     await this.catchUp();
   }
 
-  /** Rejects with Violation. */
+  /** Waits until the standby equals the source, using --reload where it rightly asks for that. Rejects with Violation. */
   async catchUp(): Promise<void> {
     const { source, witness } = this;
     const formerMs = witness.notes?.currentMs ?? 0;

@@ -1,4 +1,4 @@
-/** Judges Y6 by the calls that arrive at the source. It uses no code of the agent. */
+/** Checks that agents put only a bounded load on the source (rule Y6), by observing the calls that arrive there. */
 import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -9,17 +9,17 @@ import type { Witness } from "./witness.ts";
 
 const SNAPSHOTS_AT_ONCE = 4;
 const SNAPSHOT_EVERY_MS = 5000;
-/** What the smallest revision costs a watch that catches up. */
+/** The minimum cost, in bytes, of each revision that a watch must catch up on. */
 const REVISION_BYTES = 512;
 const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
 
 export class SourceMeter {
-  /** Of all commands. */
+  /** The number of calls that all `raftkv follow` processes have made to the source. */
   calls = 0;
   /** When agents have asked for snapshots. */
   readonly snapshotTimesMs: number[] = [];
   onSnapshot: () => void = () => {};
-  /** By the clock of each agent: how many bytes its watch may catch up. The commands of a person are not rationed. */
+  /** Each agent's limit on its watch backlog in bytes, keyed by its clock. One-off commands have no limit. */
   readonly agents: WeakMap<object, number> = new WeakMap();
   readonly #source: Site;
   /** The last watch of each process. */

@@ -22,7 +22,7 @@ export class StandbyRounds {
     this.#random = source.environment.random;
   }
 
-  /** Rejects with Violation. */
+  /** Runs the rounds, then the takeovers. Rejects with Violation if a check fails. */
   async run(rounds: number): Promise<void> {
     const pair = this.#pair;
     const { source, standby, workload } = pair;
@@ -49,7 +49,7 @@ export class StandbyRounds {
     standby.close();
   }
 
-  /** Each ends with its remedy. */
+  /** One function per kind of fault. Each injects the fault and ends it before resolving. */
   readonly #faults: Readonly<Record<FollowFault, () => Promise<void>>> = {
     followerKilled: () => this.#underWrites(() => this.#pair.endAgents()),
     secondFollower: () => this.#underWrites(() => this.#pair.startAgent()),
@@ -83,7 +83,7 @@ export class StandbyRounds {
       const { standby } = this.#pair;
       if (standby.machines.length === 1) return;
       await this.#reloadUntil((machine) => this.#hasStaged(machine));
-      // The new member then needs a snapshot, which has the staged parts.
+      // Take snapshots, so that the rejoining member must receive the half-loaded data through one.
       await Promise.all(
         standby.machines.map(({ address }) => {
           const client = new RpcClient("KeyValueStore", address, standby.authenticator.asServer);
@@ -98,7 +98,7 @@ export class StandbyRounds {
       await standby.require(`${machine.host} votes again`, () => standby.votes(machine));
     },
     stagedPartDamaged: async () => {
-      // A single member has no other copy.
+      // Skip a single-member standby, which has no second copy to repair from.
       if (this.#pair.standby.machines.length === 1) return;
       await this.#reloadUntil((machine) => this.#damageStagedPart(machine));
       await this.#pair.catchUp();
@@ -122,7 +122,7 @@ export class StandbyRounds {
     await source.sleep(this.#random.pick([0, 1000, 4000]));
   }
 
-  /** Begins a load, and waits until the condition holds for a member of the standby, or the load is over. */
+  /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
   async #reloadUntil(holds: (machine: Machine) => boolean): Promise<void> {
     const { standby, witness } = this.#pair;
     await this.#pair.endAgents();
@@ -136,7 +136,7 @@ export class StandbyRounds {
     return (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
-  /** Returns false unless the first part is in a file of values. */
+  /** Zeroes the first chunk of a reload in progress. Returns false if that chunk is not in a value file yet. */
   #damageStagedPart(machine: Machine): boolean {
     const part = machine.isServing && this.#pair.witness.states.get(machine)?.store.staged.read(0);
     if (!part) return false;

@@ -15,7 +15,7 @@ import { trueTimeMs } from "../world/rpc/system.ts";
 import { FOLLOW_HOST, type FollowCommand, type FollowProcess } from "./follow-process.ts";
 import type { SitePair } from "./site-pair.ts";
 
-/** The probability of the faults after which a run goes on as before. Few seeds have a takeover. */
+/** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
 const OFTEN = 0.75;
 const NOTICE_MS = 10_000;
 /** How long a supervisor may wait before a restart. */
@@ -31,9 +31,9 @@ export class Takeovers {
   #running: FollowProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
   #mayStop = false;
-  /** Whether the operator confirms a stop. That spares the run a long wait. */
+  /** Whether the operator confirms that the source has stopped, which skips the takeover's long wait. */
   #confirms = true;
-  /** The last plan of --source-is-lost. */
+  /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
   #promise = "";
 
   readonly #takeOverLost: FollowCommand = async (parts) => {
@@ -46,7 +46,7 @@ export class Takeovers {
     this.#pair = pair;
   }
 
-  /** Rejects with Violation. */
+  /** Runs the failing takeovers, then the final one, and checks its result. Rejects with Violation. */
   async run(): Promise<void> {
     const { workload, witness } = this.#pair;
     await workload.write();
@@ -65,7 +65,7 @@ export class Takeovers {
     if (!witness.acceptsLoss && this.#happens("sourceReturned", OFTEN)) await this.#returnSource();
   }
 
-  /** Uses --source-is-lost while the source runs. No agent can object. */
+  /** Tries --source-is-lost while the source runs. Agents are stopped first, so the command itself must notice. */
   async #mistakeForLost(): Promise<void> {
     await this.#pair.endAgents();
     await this.#attempt("takeover", this.#takeOverLost);
@@ -77,11 +77,11 @@ export class Takeovers {
     await this.#begin();
     if (source.environment.random.chance(0.6)) {
       await this.#insist("the source may be stopped", () => this.#mayStop);
-      // An agent would notice the lifted fence, and hide what the abort has left undone.
+      // Stop the agents: they would react to the lifted fence, and so mask an incomplete abort.
       await this.#pair.endAgents();
     }
     await this.#repeat("abort", abort);
-    // A takeover that had only made its plan goes on after an abort.
+    // Kill the takeover and abort again, because a takeover that was still planning is not stopped by an abort.
     this.#running?.kill();
     await source.sleep(500);
     await this.#repeat("abort", abort);
@@ -102,7 +102,7 @@ export class Takeovers {
     await this.#pair.catchUp();
   }
 
-  /** Makes changes without a revision: one just before the fence, and one behind it. */
+  /** Makes changes that create no revision: a lease just before the source is fenced, and a user afterwards. */
   async #changeBehindFence(): Promise<void> {
     const { workload, witness } = this.#pair;
     await workload.addLease();
@@ -111,7 +111,7 @@ export class Takeovers {
     await this.#insist("the standby has the new user", () => witness.areEqual && this.#mayStop);
   }
 
-  /** The takeover or an agent must notice it, also before any write. */
+  /** Clears the alarm that fences the source. The takeover or an agent must notice that even before any write. */
   async #liftFence(): Promise<void> {
     const { source, standby, workload, witness } = this.#pair;
     await this.#begin();
@@ -150,7 +150,7 @@ export class Takeovers {
     await this.#pair.catchUp();
   }
 
-  /** A supervisor restarts all members, so the operator confirms no stop. */
+  /** Restarts all source members as a supervisor would. The takeover must not mistake that for their final stop. */
   async #restartSource(): Promise<void> {
     const { source, workload, witness } = this.#pair;
     this.#confirms = false;
@@ -233,7 +233,7 @@ export class Takeovers {
     });
   }
 
-  /** Lets a takeover get to any point, while clients write. */
+  /** Starts a takeover while clients write, and lets it run for a random time. */
   async #begin(): Promise<void> {
     const { source, workload } = this.#pair;
     const { random, fail } = source.environment;

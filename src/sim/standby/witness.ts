@@ -1,4 +1,4 @@
-/** Judges Y1 to Y5 and Y7 by the states of all members after each entry. It uses no code of the agent. */
+/** Checks a standby against its source by all members' states after each entry (rules Y1 to Y5, Y7), without agent code. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
@@ -19,17 +19,17 @@ type Version = Pick<
 >;
 
 export class Witness {
-  /** Of the last process of each machine. */
+  /** The state machine of each machine's latest process. */
   readonly states: Map<Machine, KvStateMachine> = new Map();
-  /** The latest ones. */
+  /** The standby's latest notes: the replication progress that it stores. */
   notes: StandbyNotes | null = null;
   loads = 0;
-  /** The last one before the opening. */
+  /** The standby's latest revision before a takeover opened it for writes. */
   revision = 0;
   isOpen = false;
-  /** When the standby has opened, and the TTLs of its leases then. */
+  /** When a takeover opened the standby for writes, and the TTLs of its leases then. */
   opening: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
-  /** Keys that the source may have lost, while nobody has given --reload. */
+  /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
   onlyCopies: readonly string[] = [];
   /** Whether the operator has agreed to lose the last writes. */
   acceptsLoss = false;
@@ -39,16 +39,16 @@ export class Witness {
   readonly #standby: Site;
   /** The keys at every revision of every history of the source. */
   readonly #past = new Set([textOf(1, [])]);
-  /** The keys, leases and users that the source has had behind a fence. */
+  /** Each state of keys, leases and users that the source has had while fenced. */
   readonly #fenced = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
   readonly #leases = new Set<string>();
-  /** The lowest revision of its users at which the source had these keys, and the highest at which it had these users. */
+  /** The source's first auth revision for each state of its keys. `#usersUntil` has the last one for each state of its users. */
   readonly #keysSince = new Map<string, number>();
   readonly #usersUntil = new Map<string, number>();
-  /** Of any history of the source. */
+  /** The highest revision that the source has ever had, including rolled-back ones. */
   #highestRevision = 0;
-  /** By index. */
+  /** The standby's state hash by log index. All its members must agree on it. */
   readonly #hashes = new Map<number, string>();
   #last = { index: 0, step: "", content: "" };
 
@@ -138,7 +138,7 @@ export class Witness {
 
   #judgeUsers(state: KvStateMachine, notes: StandbyNotes): void {
     if (notes.awaitsUsers || notes.hasFrozenUsers) return;
-    // The last revisions of a broken connection are copied unchecked.
+    // Skip after a broken connection: the agent copies its last revisions without checking the source's users.
     if (notes.sessionFault !== "") return;
     if (state.revision === this.revision && this.notes?.awaitsUsers !== true) return;
     const users = usersOf(state);
@@ -155,7 +155,7 @@ export class Witness {
     if (this.isOpen) this.opening = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
-  /** An operator and a later takeover rely on the notes when the source cannot be asked any more. */
+  /** Checks the progress that the standby reports. Operators and takeovers rely on it once the source is gone. */
   #judgeNotes(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,
     revision: number,

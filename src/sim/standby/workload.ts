@@ -25,20 +25,20 @@ const EVERY_KEY: readonly Field[] = [
   [2, "\0"],
 ];
 const SERIALIZABLE: Field = [7, 1];
-/** Outlasts a run. */
+/** The id of a lease whose TTL outlasts the run. */
 const LONG_LEASE = 99n;
 
 export class Workload {
   /** The acknowledged keys that nothing deletes. */
   kept: string[] = [];
-  /** A takeover tells the operator not to. */
+  /** Whether the workload changes users. It stops during a takeover, as the takeover asks of the operator. */
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
   readonly #witness: Witness;
   readonly #outcomes: Outcomes;
   #serial = 0;
-  /** Of the last acknowledged change. */
+  /** The revision of the last acknowledged change. */
   #revision = 1;
 
   constructor(source: Site, standby: Site, witness: Witness, outcomes: Outcomes) {
@@ -95,7 +95,7 @@ export class Workload {
     check("Leases", !(isOpen && isRenewed), () => "the source renews a lease after the standby has opened");
   }
 
-  /** Rejects with Violation unless each lease has got its full TTL at the opening: the source may have renewed it until its stop. */
+  /** Checks that each lease got its full TTL at the takeover, because the source may have renewed it until it stopped. */
   async checkLeases(): Promise<void> {
     const site = this.#standby;
     const { atMs, ttls } = defined(this.#witness.opening, "the standby has opened");
@@ -118,7 +118,7 @@ export class Workload {
     return this.#send(compact(this.#revision));
   }
 
-  /** Calls the standby until it opens. Rejects with Violation. */
+  /** Checks, until the takeover, that the standby serves correct serializable reads and refuses other calls. */
   async probe(): Promise<void> {
     const [site, witness] = [this.#standby, this.#witness];
     const { random } = site.environment;
@@ -177,7 +177,7 @@ export class Workload {
     return true;
   }
 
-  /** Each value is unique, so two histories have no put in common after they part. */
+  /** Returns a random write. Each value is unique, so two histories have no put in common after they diverge. */
   #randomChange(): EtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];

@@ -11,10 +11,10 @@ import { RpcNetwork } from "./rpc/rpc-network.ts";
 /** The simulated cluster, as clients, operators and faults use it. */
 export interface SimCluster extends Environment {
   readonly network: SimNetwork;
-  /** The members of the new cluster, then the spare servers. The id of each server is its place here. */
+  /** All servers, indexed by id: the initial members, then the spares. */
   readonly servers: readonly [SimServer, ...SimServer[]];
   readonly checks: Checks;
-  /** The limits that all servers use now. */
+  /** The history limits that all servers share. Faults change them during a run. */
   readonly history: { revisions: number; bytes: number };
   readonly space: { quotaBytes: number | null };
 }

@@ -28,7 +28,7 @@ export class SimDisk {
   #disk: MemoryDisk;
   /**
    * Files whose fsync has failed. The kernel then marks their dirty pages as clean, although they never reached the
-   * disk, and later fsyncs succeed without writing them (P5).
+   * disk, and later fsyncs succeed without writing them.
    */
   readonly #brokenPaths = new Set<string>();
   /** Whether an operation found the disk full since `fill`. */
@@ -89,7 +89,7 @@ export class SimDisk {
     return this.#disk.capacityBytes !== Infinity;
   }
 
-  /** Leaves only so much free space. With none, the padding of the log is of no use either. */
+  /** Fills the disk until `freeBytes` are left. With 0, even writes into the log's preallocated space fail. */
   fill(freeBytes: number): void {
     this.#foundFull = false;
     this.#disk.capacityBytes = this.#disk.usedBytes + freeBytes;
@@ -102,7 +102,7 @@ export class SimDisk {
     this.#disk.capacityBytes = Math.min(this.#disk.capacityBytes, this.#disk.usedBytes);
   }
 
-  /** Ends `fill`. */
+  /** Makes the disk's capacity unlimited again. */
   freeSpace(): void {
     this.#disk.capacityBytes = Infinity;
   }
@@ -133,8 +133,8 @@ export class SimDisk {
   losePower(): void {
     const { random } = this.#environment;
     const shares = [0, 0.3, 0.7, 1] as const;
-    // The first change is mostly in a sector of the log that also holds durable entries. With a share of its own, it is often
-    // the only one that is lost.
+    // The first unsynced change gets its own survival probability, so that it is often the only one lost. It usually
+    // shares a log sector with durable entries.
     let share: number = random.pick(shares);
     const shareOfOthers = random.pick(shares);
     this.#disk.crash(() => {
@@ -166,7 +166,7 @@ export class SimDisk {
     return { kind: "refuse", message: "EIO: fsync failed" };
   };
 
-  /** Runs an fsync of `path`. That of a broken path does nothing and succeeds. */
+  /** Runs an fsync of `path`. After an earlier fsync of that path has failed, it succeeds without writing anything. */
   readonly #sync: Sync = async (path, sync) => {
     if (!this.#brokenPaths.has(path)) await sync();
     if (path === STATE_DIRECTORY) this.#hooks.onStateReplaced();
@@ -184,8 +184,8 @@ export class SimDisk {
 }
 
 /**
- * Returns whether a start may need all of the file. It never needs the lock, or a file that was still being written. Of value
- * segments it needs what the checkpoint names, and every checkpoint is read back.
+ * Returns whether recovery may need the whole file. Locks, hints and temporary files are not needed. Value segments are
+ * needed only up to the checkpoint, which is checked separately.
  */
 function isNeeded(name: string): boolean {
   return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);

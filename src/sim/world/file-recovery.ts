@@ -1,5 +1,5 @@
 /**
- * Gives a server of an engine run usable files, with the real code of server/lifecycle/: it joins, rebuilds or rejoins by calling the real
+ * Gives a `SimServer` usable files, with the real code of server/lifecycle/: it joins, rebuilds or rejoins by calling the real
  * handlers of the other servers. Its file operations take no time here. Lifecycle runs interrupt them.
  */
 import { serverHealth } from "../../api/http/member-health.ts";
@@ -55,7 +55,7 @@ export class FileRecovery {
     return this.#attempt !== null;
   }
 
-  /** Opens the port at which a running server answers those that recover. */
+  /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
   serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: Identity): void {
     const { addresses, authenticator, fs, files, system } = this.#newServer(clock);
     const context = {
@@ -84,7 +84,7 @@ export class FileRecovery {
     port.listen([], PORT).catch(this.#network.environment.fail);
   }
 
-  /** Resolves to whether the server has files to be added with. */
+  /** Creates the files of a joining server. Resolves to whether that succeeded. */
   join(): Promise<boolean> {
     return this.#run((server) => {
       const { contacts, stop } = server.process.options;
@@ -92,7 +92,7 @@ export class FileRecovery {
     });
   }
 
-  /** Resolves to whether the server has usable files. If they tell too little for a rebuild, an operator erases them and sets --rejoin. */
+  /** Rebuilds damaged files, or else erases them and rejoins as an operator would. Resolves to whether that succeeded. */
   repair(): Promise<boolean> {
     return this.#run(async (server) => {
       const { fs, files, id } = server;

@@ -29,7 +29,7 @@ export class HeldConnections {
   readonly #links: Links;
   readonly #established = new Set<Held>();
   readonly #withoutPower = new Set<MemberId>();
-  /** As "from>to". */
+  /** The cut links that actively reject connections, as "from>to". */
   readonly #rejecting = new Set<string>();
 
   constructor(environment: Pick<Environment, "timeline" | "random">, links: Links) {
@@ -67,7 +67,7 @@ export class HeldConnections {
 
   processEnded(id: MemberId): void {
     for (const held of this.#established) if (held.from === id) this.#established.delete(held);
-    // In a later event, because `powerLost` may follow.
+    // Close in a later event: if `powerLost` follows at once, the peers must see no close.
     this.#environment.timeline.schedule(0, () =>
       this.#close((held) => held.to === id && this.#answers(held)),
     );

@@ -13,12 +13,12 @@ import type { Environment } from "../environment.ts";
 import type { SimNetwork } from "./network.ts";
 import type { SimProcess } from "./process.ts";
 
-/** Far below that of the real link: TCP sends a lost message again, and this network does not. */
+/** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
 export const LINK_TIMEOUT_MS = 500;
 
 type LinkParts = Pick<Environment, "record" | "fail"> & { readonly network: SimNetwork };
 
-/** Passes a message to a desk. `mayRepeat`: the reply stays true if the desk gets the message again. */
+/** Passes a message to the leader's handler. `mayRepeat`: the reply stays true if a duplicate is delivered later. */
 type Delivery<R> = (forwardHandler: ForwardHandler, reply: (reply: R, mayRepeat: boolean) => void) => void;
 
 /** A member's messages to the leader, over the network that carries those of Raft. */
@@ -78,7 +78,7 @@ export class SimLink implements LeaderLink {
       );
       return endpoint !== null;
     };
-    // A copy takes effect only after the message itself has: see LeaderLink.
+    // Deliver a duplicate only after the original was accepted. Otherwise a refused write could still take effect.
     const isRepeatable = Promise.withResolvers<void>();
     let hasArrived = false;
     network.send(this.#from, to, null, () => {

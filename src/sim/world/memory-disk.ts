@@ -6,6 +6,9 @@
  *
  * A power loss keeps what is durable. Of the rest it keeps what the caller chooses: any subset of the changed 512-byte
  * sectors, the new length or the old one, and each changed name or not.
+ *
+ * Example: 1024 bytes are appended to a synced file of 512, and only the last sector survives. If the new length
+ * survives too, the file has 1536 bytes, with zeros from 512 to 1023. Otherwise it has its old 512 bytes.
  */
 import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
 import type { FileStamp } from "../../engine/storage/fs/file-system.ts";
@@ -26,7 +29,7 @@ export type MemoryNode = MemoryFile | MemoryDirectory;
 
 const NO_BYTES = new Uint8Array(0);
 
-/** A disk has no clock. Only the tools that copy files set another stamp. */
+/** The default file metadata. The disk has no clock, so only simulated copy tools set other timestamps. */
 const FIRST_STAMP: FileStamp = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
 
 let nextInode = 1;
@@ -37,7 +40,7 @@ export class MemoryFile {
   stamp: FileStamp = FIRST_STAMP;
   #cached = NO_BYTES;
   #size = 0;
-  /** Begins with the durable bytes. Appending leaves those as they are, so this may be the same array as `cached`. */
+  /** The first `#durableSize` bytes are on disk. Appends leave them unchanged, so the array may be shared with `#cached`. */
   #durable = NO_BYTES;
   #durableSize = 0;
   /** The first byte at which the page cache may differ from the disk. */
@@ -88,7 +91,7 @@ export class MemoryFile {
   durableCopy(): MemoryFile {
     const copy = new MemoryFile();
     copy.stamp = this.stamp;
-    // Neither file ever changes these bytes in place.
+    // The two files can share these bytes, because `overwrite` copies them first.
     copy.#cached = copy.#durable = this.#durable.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
     return copy;

@@ -22,7 +22,7 @@ import {
 } from "../../engine/storage/fs/file-system.ts";
 import { MemoryDirectory, MemoryFile, type Keep, type MemoryNode } from "./memory-disk.ts";
 
-/** One call of a mount. Of a rename, `path` is the old name. */
+/** One call of the file system. For a rename, `path` is the old name. */
 export interface FileOperation {
   readonly number: number;
   readonly name: keyof FileSystem | `append.${keyof AppendFile}` | `read.${keyof ReadFile}`;
@@ -48,7 +48,7 @@ export class MemoryDisk {
   readonly #mounts = new Set<MemoryFileSystem>();
   /** By path: the running mount that holds the lock. */
   readonly #locks = new Map<string, MemoryFileSystem>();
-  /** Can be changed at any time, also to less than `usedBytes`. */
+  /** The disk's size. It can be changed at any time, even to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
   copiesOnWrite = false;
   /** How often the power was lost. */
@@ -116,7 +116,7 @@ export class MemoryFileSystem implements FileSystem {
   readonly #locks: Map<string, MemoryFileSystem>;
   readonly #plan: FaultPlan;
   readonly #disk: MemoryDisk;
-  /** The names in each path that was used. */
+  /** Caches the components of each path. */
   readonly #parts = new Map<string, readonly string[]>();
   #alive = true;
   #operations = 0;
@@ -373,7 +373,7 @@ export class MemoryFileSystem implements FileSystem {
     return { directory: requireDirectory(path, this.#find(path, 1)), name };
   }
 
-  /** Returns the names in a path. A process uses the same few paths again and again. */
+  /** Splits a path into components. The result is cached, because a process uses the same few paths repeatedly. */
   #partsOf(path: string): readonly string[] {
     const known = this.#parts.get(path);
     if (known !== undefined) return known;
@@ -398,7 +398,7 @@ export class MemoryFileSystem implements FileSystem {
     if (landed < data.length) throw this.#fullError(path);
   }
 
-  /** A new name needs a free byte. */
+  /** Throws ENOSPC if the disk is completely full. */
   #requireFreeByte(path: string): void {
     if (this.#disk.freeBytes < 1) throw this.#fullError(path);
   }

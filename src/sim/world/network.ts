@@ -8,7 +8,7 @@ import type { NetworkSettings } from "../settings.ts";
 import { HeldConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
 
-/** The timeouts of the real transport, except that of chunks: TCP sends a lost one again, and this network does not. */
+/** These timeouts match the real transport's, except for snapshot chunks, which this network does not retransmit as TCP does. */
 const REQUEST_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 const TIMEOUT_NOW_TIMEOUT_MS = 300;
@@ -38,9 +38,9 @@ export class SimNetwork {
   readonly #blockedPorts = new Set<MemberId>();
   /** Servers whose messages with entries are lost, as on a path that drops large packets. */
   readonly #losingEntries = new Set<MemberId>();
-  /** The bytes per second at which a server's entries reach each other server. Missing: at once. */
+  /** The throttled servers, with the bytes per second at which they can send entries to each peer. */
   readonly #bandwidths = new Map<MemberId, number>();
-  /** Until when narrow links carry entries, by "from>to". */
+  /** The time until which each throttled link is busy, by "from>to". */
   readonly #busyUntilUs = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
@@ -98,12 +98,12 @@ export class SimNetwork {
     this.#losingEntries.add(id);
   }
 
-  /** Gives each link from server `id` a bandwidth for entries, until `heal`. Other messages pass them, as with the real transport. */
+  /** Throttles the entries that server `id` sends, until `heal`. Other messages overtake them, as with the real transport. */
   narrow(id: MemberId, bytesPerSecond: number): void {
     this.#bandwidths.set(id, bytesPerSecond);
   }
 
-  /** Whether a narrow link is carrying entries. */
+  /** Whether a throttled link is still carrying entries. */
   get isTransferring(): boolean {
     return this.#busyUntilUs.values().some((untilUs) => untilUs > this.#environment.timeline.nowUs);
   }

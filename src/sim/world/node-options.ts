@@ -6,20 +6,20 @@ import type { EngineParts } from "../../server/engine.ts";
 import type { Environment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
-/** Fast enough that the pauses between the chunks of a snapshot hardly matter. */
+/** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
 const TRANSFER_BYTES_PER_SECOND = 1_000_000;
 
-/** Some values are larger. */
+/** The size limit of an AppendEntries. It is low on purpose, so that some single values exceed it. */
 const MAX_BATCH_BYTES = 10_000;
 
 const TICK_MS = 50;
 
 const SLOW_UPGRADE_US = 5_000_000;
 
-/** Ids below this are those of frontends. */
+/** The lowest router id of a member. Lower ids belong to simulated frontends. */
 const FIRST_ROUTER_ID = 2 ** 32;
 
-/** Low enough to be reached. */
+/** Queue limits that are low enough for a simulated run to reach. */
 export const LIMITS: NodeLimits = {
   maxPendingProposals: 1000,
   maxPendingBytes: SECTION_LENGTH + 1000,
@@ -44,7 +44,8 @@ export function nodeOptions(
   | "supportedVersion"
 > {
   const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
-  // The simulated operators would add a server that is too old for its cluster.
+  // No rolling upgrade with membership faults: the simulated operator would add a server that is too old for its
+  // cluster.
   const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
   const upgradedUs = isRolling
     ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
@@ -89,7 +90,10 @@ export function nodeOptions(
   };
 }
 
-/** Real servers do. Some seeds do not, because a window of many small messages shows more faults. */
+/**
+ * Returns whether leaders pipeline only full batches, as in production. Other seeds pipeline small ones, which exposes
+ * more bugs.
+ */
 export function pipelinesOnlyFullBatches({ maxInflight }: Pick<SimulationSettings, "maxInflight">): boolean {
   return maxInflight === 2;
 }

@@ -19,7 +19,7 @@ export class PeerRequests {
   readonly #server: CalledServer;
   readonly #parts: Parts;
   readonly #onVoted: () => void;
-  /** Those that are not answered, and when they came. */
+  /** The unanswered requests, with their arrival times. */
   readonly #requests = new Map<PeerRequest, number>();
 
   constructor(server: CalledServer, parts: Parts, onVoted: () => void) {
@@ -56,7 +56,8 @@ export class PeerRequests {
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.askedToTakeOver(request, before, after);
-    // The core does not see a leader whose history the member has yet to accept (D5).
+    // A leader's term need not be adopted yet: the Raft core gets its messages only after the member has accepted its
+    // history.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
     // A member that learns from the request that its files are outdated exits without adopting the term.

@@ -7,7 +7,7 @@ const TURN_US = 20;
 /**
  * One process of a server, from its start to its death. Everything that runs in the process is called from here, so a
  * dead process does nothing, and a paused one (SIGSTOP) queues its work. After a pause, timers run before the messages
- * that arrived meanwhile: a real event loop may choose this order, and it is the harder one for an election (E11).
+ * that arrived meanwhile: a real event loop may choose this order, and it is the harder one for an election.
  */
 export class SimProcess implements Clock {
   /** Returns how much longer than usual the present turn takes. */

@@ -6,7 +6,7 @@ import type { ObservedMachine } from "../checks/observers.ts";
 import type { SimProcess } from "./process.ts";
 import type { SimServices } from "./services.ts";
 
-/** A few turns of the event loop. */
+/** The time within which a server accepts a read: a few turns of the event loop. */
 const TURNS_US = 1000;
 
 /** What runs in the process of a server. */

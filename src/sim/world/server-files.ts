@@ -1,4 +1,4 @@
-/** What the files of a simulated server begin with, and what a start finds in them. */
+/** The identity in a simulated server's files, and a summary of what a start recovers from them. */
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
@@ -15,7 +15,7 @@ export function simulatedIdentity(
   return { clusterId: CLUSTER_ID, serverId, members, ...firstVersionOf(settings) };
 }
 
-/** Returns the detail for the trace. */
+/** Summarises the recovered state for the trace. */
 export function describeRecovered({ hardState, snapshot, log, repairs }: Recovered): object {
   const snapshotIndex = snapshot?.info.position.index ?? 0;
   return { ...hardState, snapshotIndex, base: log.base.index, entries: log.entries.length, repairs };

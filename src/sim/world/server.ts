@@ -87,19 +87,22 @@ export class SimServer implements Endpoint {
   #state: ServerState = { kind: "empty" };
   /** The files were damaged since the server last started, so it may end, and refuse to start. */
   isDamaged = false;
-  /** From its next start on, the server keeps a reserve with this unit (I8). Without one, a full disk stops its writes at once. */
+  /**
+   * The unit size of the disk reserve that the server keeps from its next start on. If null, a full disk stops writes
+   * at once.
+   */
   reserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
   /** A rebuild or a rejoin may have changed the files since the server last ran. */
   #isRepaired = false;
-  /** How many snapshots of leaders it has installed. */
+  /** How many snapshots this server has installed from a leader. */
   installs = 0;
-  /** How often it has started an election. */
+  /** How many elections this server has started, counted at the pre-vote. */
   candidacies = 0;
   #requests: PeerRequests;
 
-  /** `clockRate` is the speed of its clock; 1 is exact. */
+  /** `clockRate` is the speed of the server's clock; 1 is exact. */
   constructor(id: MemberId, clockRate: number, parts: ServerParts) {
     this.id = id;
     this.#parts = parts;
@@ -131,7 +134,7 @@ export class SimServer implements Endpoint {
   get isStopping(): boolean {
     return this.#state.kind === "running" && this.#state.stopping;
   }
-  /** The size of its newest snapshot; 0 if there is none, or if the server is not running. */
+  /** The size of the server's newest snapshot; 0 if there is none, or if the server is not running. */
   get snapshotBytes(): number {
     return this.#state.kind === "running" ? (this.#state.storage.snapshotInfo?.totalBytes ?? 0) : 0;
   }
@@ -143,12 +146,12 @@ export class SimServer implements Endpoint {
     return this.#requests.hasSnapshotChunk;
   }
 
-  /** See `countPendingClients`. */
+  /** Returns how many calls that the server accepted as leader before `untilUs` are unanswered. */
   pendingClients(untilUs: number): number {
     return this.#state.kind === "running" ? countPendingClients(this.#state, untilUs) : 0;
   }
 
-  /** See `PeerRequests.pendingWrites`. */
+  /** Returns how many AppendEntries and RequestVote requests from before `untilUs` are unanswered. */
   pendingWrites(untilUs: number): number {
     return this.#requests.pendingWrites(untilUs);
   }
@@ -174,7 +177,7 @@ export class SimServer implements Endpoint {
     this.#state = { kind: "down" };
   }
 
-  /** Lets a server that has refused its files rebuild them or rejoin, unless it is doing so. Then it starts. */
+  /** Rebuilds or rejoins a server that refused to start with damaged files, then starts it. Does nothing during a repair. */
   async repair(): Promise<void> {
     if (this.#state.kind !== "refused" || this.recovery.isRunning) return;
     this.#isRepaired = true;
@@ -192,7 +195,7 @@ export class SimServer implements Endpoint {
     this.#record("loses its files");
   }
 
-  /** Gives a server without files those with which it can be added to the cluster, and starts it. Resolves to whether it has. */
+  /** Creates the files of a joining server and starts it. Resolves to whether that succeeded. */
   async join(): Promise<boolean> {
     const { checks } = this.#parts;
     const committed = checks.answers.acknowledgedIndex;
@@ -281,7 +284,7 @@ export class SimServer implements Endpoint {
     engine.start();
   }
 
-  /** A server has caught up once it is durable that it takes part in elections again. */
+  /** Checks the files after each durable write, and reports when a server with new files has durably stopped abstaining. */
   #persisted(): void {
     checkPowerLoss(this, this.#parts);
     const { checks, onCaughtUp } = this.#parts;
@@ -328,7 +331,8 @@ export class SimServer implements Endpoint {
   /** Ends the process, as a real server does. What could not be written is gone from the page cache too. */
   #diskFailed(error: unknown): void {
     if (error instanceof RetiredFilesError) {
-      // A rejoin was interrupted after its entry, and a rebuild has succeeded since.
+      // These files are from an old incarnation: a rejoin was interrupted after its commit, and the old files were then
+      // rebuilt.
       this.#record("ends because its files are retired");
       this.kill();
       this.isDamaged = true;
@@ -350,9 +354,9 @@ export class SimServer implements Endpoint {
     }
   }
 
-  /** Without the mark, a start would not notice what is wrong with the files. */
+  /** Writes a marker file and waits for a repair. Without the marker, the next start would accept the files. */
   #awaitRebuild(mark: typeof markDamaged): void {
-    // On a full disk the mark is missing, and the server ends again.
+    // Ignore a failure: on a full disk the marker is not written, and the server exits again later.
     mark(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
     this.#parts.onRefused(this);

@@ -27,15 +27,15 @@ import { nativeGet } from "./native-get.ts";
 import { Audit } from "../../api/journal/audit.ts";
 import { Journal } from "../../api/journal/journal.ts";
 
-/** Mostly so little that a watch which is behind sends several messages, and that a revision has several fragments. */
+/** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
 const SLICE_BYTES = [100, 100, 3000] as const;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
-/** More than the tasks of one turn may take. */
+/** The longest simulated duration of a task. It exceeds a turn's time budget, so such a task ends the turn. */
 const MAX_TASK_MS = 10;
 
-/** Most connections of watchers last longer. */
+/** The interval of watch progress notifications, short enough that most simulated connections get one. */
 const PROGRESS_MS = 100;
 
 /** A password is its own hash, because bcrypt would take real time. */
@@ -48,7 +48,7 @@ const ADDRESSES = new Addresses(defaultConfig(), []);
 
 /** Work takes no virtual time, so a plain queue would finish every long read in one turn. This clock advances whenever it is read. */
 class BusyClock implements TurnClock {
-  /** How long each turn takes. It has time for one task then. null: it varies. */
+  /** If set, each turn takes this long and runs a single task. If null, durations are random. */
   turnUs: number | null = null;
   readonly #clock: SimProcess;
   readonly #random: Random;
@@ -83,9 +83,9 @@ function faster(clock: Clock, speed: number): Clock {
 
 export interface SimServices {
   readonly routing: Routing;
-  /** Of the queue of tasks, in seeds with clients of ranges. */
+  /** The task queue's clock, with which a fault can slow reads down. Used only if the run has range clients. */
   readonly busyClock: Pick<BusyClock, "turnUs">;
-  /** By path. */
+  /** The gRPC methods, by path. */
   readonly methods: ReadonlyMap<string, Method>;
 }
 
@@ -99,7 +99,8 @@ export function startServices(
   clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const busyClock = new BusyClock(clock, random);
-  // These tokens have the steady time, which cannot be compared with the stamps of the store.
+  // Give `Tokens` only the auth state: here it uses the monotonic clock, which is not comparable with the store's
+  // timestamps.
   const users = {
     get auth(): typeof machine.auth {
       return machine.auth;

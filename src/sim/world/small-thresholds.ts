@@ -1,6 +1,6 @@
 import type { Thresholds } from "../../engine/kv/store/tuning.ts";
 
-/** The few keys of a simulated store reach each of these. */
+/** Thresholds so low that the few keys of a simulated store exercise the code paths for large data. */
 export const SMALL_THRESHOLDS: Thresholds = {
   skipPointerSpacing: 2,
   minSkipPointers: 1,

@@ -9,8 +9,8 @@ const ALL_JUMP_EVERY_MS = 1100;
 const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIME_MS, wrongMs]);
 
 /**
- * Returns the time of day of a server whose process has this clock. A clock that drifts also jumps. That of server 0 is at times
- * years ahead, if other voters can overrule it (H5). At times all clocks are years ahead, or in 1970.
+ * Returns a server's wall-clock time. With clock drift, clocks also jump: server 0 is sometimes years ahead if other
+ * voters can overrule it, and sometimes all clocks are years ahead or in 1970.
  */
 export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();

@@ -37,7 +37,7 @@ export class Timeline {
     return first.action;
   }
 
-  /** Inserts `due` at the free place `at`, or above it. */
+  /** Inserts `due` at the empty heap slot `at`, and sifts it up. */
   #rise(due: Due, at: number): void {
     const heap = this.#heap;
     while (at > 0) {
@@ -51,8 +51,8 @@ export class Timeline {
   }
 
   /**
-   * Moves the free place at the top to the bottom, and returns it. The last action of the heap, which fills it, is mostly
-   * late and belongs there, so comparing it on the way down would be wasted.
+   * Moves the empty root slot down to a leaf, and returns its index. The heap's last element fills it and usually
+   * belongs near the bottom, so this needs fewer comparisons than an ordinary sift-down.
    */
   #sinkHole(): number {
     const heap = this.#heap;

@@ -15,7 +15,7 @@ const NO_CONFIGURATION: PlacedConfiguration = { index: 0, configuration: [] };
 interface ServerView {
   /** The configuration that the server was created with. Entries up to `index` do not change it. */
   readonly initial: PlacedConfiguration;
-  /** Ascending. Those before firstLogIndex no longer count. */
+  /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
   changes: PlacedConfiguration[];
   /** The last entry that was read. */
   scanned: SnapshotPosition;
@@ -29,10 +29,10 @@ interface ServerView {
  * the entries of the logs, and not from what the servers report as their configuration.
  */
 export class Configurations {
-  /** Ascending. The first is the configuration of the new cluster. */
+  /** The committed configurations by ascending index, starting with the bootstrap configuration. */
   readonly #committed: PlacedConfiguration[];
   readonly #views = new Map<MemberId, ServerView>();
-  /** Uncommitted ones that a log has dropped. A crash brings them back, until the truncation is durable. */
+  /** Uncommitted configurations that a log has truncated. A crash brings them back until the truncation is durable. */
   #truncated: PlacedConfiguration[] = [];
   #commitIndex: LogIndex = 0;
 
@@ -68,7 +68,7 @@ export class Configurations {
     });
   }
 
-  /** The files of server `id` are gone. */
+  /** Forgets the log of server `id`, whose files are gone. */
   forget(id: MemberId): void {
     this.#views.delete(id);
   }
@@ -128,7 +128,7 @@ export class Configurations {
     const latest = changes.findLast(({ index }) => index < end && index >= oldest);
     if (latest !== undefined) return latest;
     if (firstLogIndex === 1) return initial;
-    // Everything before the log is committed.
+    // Compacted entries are all committed, so the committed configuration applies.
     return { index: firstLogIndex - 1, configuration: this.committedAt(firstLogIndex - 1) };
   }
 

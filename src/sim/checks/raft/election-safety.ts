@@ -1,7 +1,7 @@
 /**
  * Election Safety (Raft §5.2): at most one leader per term, elected by a majority. That needs more than the paper says,
  * and all of it is checked here: a server votes once per term, its vote is durable before it is sent, and a server that
- * lost its disk takes part in no election until it has caught up (P9).
+ * lost its disk takes part in no election until it has caught up (rule P9).
  */
 import type { LogIndex, MemberId, Term } from "../../../engine/raft/entry.ts";
 import type { HardState } from "../../../engine/raft/hard-state.ts";
@@ -22,7 +22,7 @@ export class ElectionSafety {
   readonly #votes = new Map<string, MemberId>();
   /** For each server that joined with new files: the last committed entry at that time. */
   readonly #committedAtJoin = new Map<MemberId, LogIndex>();
-  /** Servers that have caught up since they lost their disk. That they vote again may not be durable yet. */
+  /** Servers that have caught up since they lost their disk. The end of their abstention may not be durable yet. */
   readonly #caughtUp = new Set<MemberId>();
 
   constructor(
@@ -70,7 +70,7 @@ export class ElectionSafety {
     this.#caughtUp.add(id);
   }
 
-  /** P9: a server that lost its disk may vote again only when it holds everything that it may have acknowledged before. */
+  /** Checks that a server which lost its disk votes again only when it holds all that it may have acknowledged (rule P9). */
   persisting(id: MemberId, hardState: HardState | null): void {
     const disk = this.#diskOf(id);
     const { abstainsUntil } = disk.hardState;
@@ -96,7 +96,7 @@ export class ElectionSafety {
 
   /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
   voting(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
-    // P17: a server that has lost only the end of its log may vote for a candidate that has at least as much.
+    // A server that has lost only its log tail may vote for a candidate whose log covers that tail (rule P17).
     const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;
     const hasEnd =
       end !== null && (lastLogTerm === end.term ? lastLogIndex >= end.index : lastLogTerm > end.term);
@@ -114,7 +114,7 @@ export class ElectionSafety {
   }
 
   #checkHasJoined(id: MemberId): void {
-    // It may have lost the entry since it caught up, with the end of its log.
+    // Use `everHeld`: after catching up, the server may have lost the entry again with its log tail.
     const needed = this.#committedAtJoin.get(id) ?? 0;
     const term = this.#committed.termAt(needed) ?? 0;
     check("No vote before catching up", needed === 0 || this.#diskOf(id).everHeld(needed, term), () => {

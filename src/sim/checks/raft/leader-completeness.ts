@@ -23,7 +23,7 @@ export class LeaderCompleteness {
     }
   }
 
-  /** R1: a leader counts replicas only for entries of its own term (Raft §5.4.2). */
+  /** Checks that a leader commits by counting replicas only for entries of its own term (Raft §5.4.2, rule R1). */
   stepped(before: RaftStatus, after: RaftStatus, node: ObservedNode): void {
     const { id, role, currentTerm, commitIndex } = after;
     const leads = role === "leader" && before.role === "leader" && before.currentTerm === currentTerm;

@@ -9,7 +9,7 @@ import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
 export class LogMatching {
-  /** By entryKey. */
+  /** Every entry that any server has appended, by `entryKey`. */
   readonly #entries = new Map<number, { readonly entry: Entry; readonly previousTerm: Term }>();
 
   /** A server begins to write `entry`, which it has appended to its log. */
@@ -29,7 +29,7 @@ export class LogMatching {
   }
 }
 
-/** No run writes nearly as many. */
+/** An upper bound on the log index in any run, so that term and index fit into one number. */
 const MAX_ENTRIES = 2 ** 22;
 
 /** Returns a number that identifies an entry. */

@@ -1,6 +1,6 @@
 /**
- * What operators are told about a membership change. "Done": the change is committed, so it stays until a later committed
- * change replaces it. Any other answer except "unknown": nothing was changed.
+ * Checks the responses to membership changes. "done" means that the change is committed. Any other response except
+ * "unknown" means that nothing was changed.
  */
 import type { ChangeOutcome } from "../../../engine/node/pending-proposals.ts";
 import {
@@ -68,7 +68,7 @@ export class MembershipAnswers {
     });
   }
 
-  /** AddMember succeeds if the server is refused as a voter already. So a refusal must be true of committed members. */
+  /** Checks a refusal against the committed members, because AddMember treats the refusal "already a voter" as success. */
   #checkRefusal({ id }: ConfigurationChange, why: ChangeRefusal, commitIndex: LogIndex, what: string): void {
     const configuration = this.#configurations.committedAt(commitIndex);
     check("Membership", isTrue(why, configuration, id), () => {

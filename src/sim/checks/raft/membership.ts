@@ -31,7 +31,7 @@ export class MembershipRules {
     if (this.#configurations.latestOf(status.id).index > before.lastLogIndex) this.#checkChange(status);
   }
 
-  /** S5: the snapshot of server `id` at entry `index` names the members as of that entry. */
+  /** Checks that a snapshot at `index` lists the members as of that entry (rule S5). */
   checkSnapshot(id: MemberId, index: LogIndex, configuration: Configuration): void {
     const expected = this.#configurations.committedAt(index);
     check("Membership", isSameConfiguration(configuration, expected), () => {
@@ -39,7 +39,7 @@ export class MembershipRules {
     });
   }
 
-  /** M3: a server uses the latest configuration in its log, committed or not (dissertation §4.1). */
+  /** Checks that a server uses the latest configuration in its log, committed or not (dissertation §4.1, rule M3). */
   #checkConfiguration({ id, configuration }: RaftStatus): void {
     const latest = this.#configurations.latestOf(id);
     check("Membership", isSameConfiguration(configuration, latest.configuration), () => {
@@ -47,7 +47,7 @@ export class MembershipRules {
     });
   }
 
-  /** M4: a server that was removed is a candidate only while its removal may be undone (dissertation §4.2.2). */
+  /** Checks that a removed server campaigns only while its removal is uncommitted (dissertation §4.2.2, rule M4). */
   #checkCandidate({ id, role, commitIndex }: RaftStatus): void {
     if (role !== "preCandidate" && role !== "candidate") return;
     const latest = this.#configurations.latestOf(id);
@@ -60,7 +60,7 @@ export class MembershipRules {
     });
   }
 
-  /** A leader has appended a configuration. */
+  /** Checks the configuration change that a leader has just appended. */
   #checkChange({ id, commitIndex, noopIndex }: RaftStatus): void {
     const previous = this.#configurations.previousOf(id);
     const latest = this.#configurations.latestOf(id);
@@ -85,7 +85,7 @@ export class MembershipRules {
     }
   }
 
-  /** M5: a new voter has at least the entry that added it. */
+  /** Checks that a promoted member has at least the entry that added it (rule M5). */
   #checkPromotion(leader: MemberId, id: MemberId): void {
     const addedAt = this.#configurations.addedAt(leader, id);
     const { lastIndex } = this.#diskOf(id);

@@ -1,8 +1,10 @@
 /**
- * A leader answers a ReadIndex request only if it still leads (L1). It knows that when a majority has replied to messages
- * that it sent after the request arrived. Replies to earlier messages do not count, however late they come: a later leader
- * may have been elected and may have committed writes since (L3). A follower that asks in the leader's term counts as one that has
- * replied (L6).
+ * Checks that a leader answers a ReadIndex request only after a majority has replied to messages sent after the request
+ * arrived (rules L1, L3). Replies to earlier messages do not count, however late they come: a new leader may have
+ * committed writes since. A follower that asks in the leader's term counts as having replied (rule L6).
+ *
+ * Example with three voters: the leader sends heartbeat 41, then a client's read arrives. A reply to 41 confirms
+ * nothing. A reply to heartbeat 42 does, because that follower and the leader are a majority.
  */
 import type { PeerReply, PeerRequest } from "../../../engine/node/peer-message.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
@@ -15,7 +17,7 @@ import { check } from "../violation.ts";
 export class ReadConfirmations {
   /** How many requests all servers together have sent. */
   #sent = 0;
-  /** For each server, which others have replied to it, and the place of the latest request that they replied to. */
+  /** For each server and each of its peers, the sequence number of the latest request that the peer has replied to. */
   readonly #replied = new Map<MemberId, Map<MemberId, number>>();
 
   /** How many requests all servers together have sent so far. */

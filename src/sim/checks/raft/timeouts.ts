@@ -1,4 +1,4 @@
-/** What a server must do in time, by the slowest clock: see the methods that begin with "check". */
+/** Checks that servers campaign, step down and answer in time. The deadlines allow for the slowest clock. */
 import { unreachable } from "../../../base/assert.ts";
 import type { PeerRequest } from "../../../engine/node/peer-message.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
@@ -11,15 +11,15 @@ import { check } from "../violation.ts";
 
 /** The longest election timeout, measured by a clock that runs 10 % slow. */
 export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
-/** A few ticks of the server and a few turns of its event loop. */
+/** The slack added to each timeout: a few ticks of the server and a few turns of its event loop. */
 const REACTION_US = 200_000;
-/** A few turns of the event loop. */
+/** The time allowed for an immediate reaction: a few turns of the event loop. */
 const TURNS_US = 1000;
 
 /** A running server, as these checks see it. */
 export interface TimedServer {
   readonly id: MemberId;
-  /** A snapshot chunk waits for the ones before it, so the core does not yet know that the leader sent it. */
+  /** Whether snapshot chunks are queued. The Raft core has not yet seen them as contact with the leader. */
   readonly receivesSnapshot: boolean;
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
   pendingClients(untilUs: number): number;
@@ -32,7 +32,7 @@ interface Times {
   /** When the server last had a reason not to start an election. */
   contactUs: number;
   transferFailedUs: number;
-  /** When it was first seen not to lead; null while it leads. */
+  /** When the server was first seen not to lead; null while it leads. */
   lostLeadershipUs: number | null;
   leadership: { readonly term: Term; readonly sinceUs: number } | null;
   transferringSinceUs: number;
@@ -68,7 +68,7 @@ export class Timeouts {
     this.#timesOf(id).transferFailedUs = this.#timeline.nowUs;
   }
 
-  /** Server `id` installed a snapshot. Its last chunk came earlier: the file was made durable and read in between. */
+  /** Counts a snapshot's installation as leader contact, because syncing and loading take time after the last chunk. */
   installed(id: MemberId): void {
     this.#timesOf(id).contactUs = this.#timeline.nowUs;
   }
@@ -102,7 +102,7 @@ export class Timeouts {
     return responding.length >= majority(voters.length);
   }
 
-  /** `abstains`: the server takes no part in elections after a restart. */
+  /** Checks a server's deadlines after each event. `abstains`: its durable state forbids it to take part in elections. */
   stepped(server: TimedServer, status: RaftStatus, abstains: boolean): void {
     const times = this.#timesOf(server.id);
     if (status.role === "leader") {
@@ -126,7 +126,7 @@ export class Timeouts {
     else times.contactUs = this.#timeline.nowUs;
   }
 
-  /** E8: a leader steps down when no majority has responded for two election timeouts. */
+  /** Checks that a leader steps down when no majority has responded for two election timeouts (rule E8). */
   #checkMajorityResponds(times: Times, { id, currentTerm: term }: RaftStatus): void {
     const { nowUs } = this.#timeline;
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
@@ -146,7 +146,7 @@ export class Timeouts {
     });
   }
 
-  /** A leader that transfers leadership, or that was removed (M4), stops leading soon or gives up the transfer. */
+  /** Checks that a removed leader soon steps down (rule M4), and that a leadership transfer soon ends. */
   #checkGivesUpLeadership(times: Times, status: RaftStatus): void {
     const { id, transferTo, currentTerm, commitIndex } = status;
     const { nowUs } = this.#timeline;
@@ -163,7 +163,7 @@ export class Timeouts {
     });
   }
 
-  /** C5: a server that no longer leads has answered every client that waited for it as the leader. */
+  /** Checks that a deposed leader answers all calls that it accepted as leader (rule C5). */
   #checkAnswersClients(times: Times, server: TimedServer): void {
     const { nowUs } = this.#timeline;
     times.lostLeadershipUs ??= nowUs;
@@ -174,7 +174,7 @@ export class Timeouts {
     });
   }
 
-  /** P6: a server with a full disk has answered everyone who waited for a write. Free space may never come. */
+  /** Checks that a server with a full disk answers all pending writes, because space may never become free (rule P6). */
   #checkAnswersWrites(times: Times, server: TimedServer): void {
     const { nowUs } = this.#timeline;
     times.fullSinceUs ??= nowUs;
@@ -186,7 +186,7 @@ export class Timeouts {
     });
   }
 
-  /** E4: a voter that hears from no leader and gives no vote starts an election. */
+  /** Checks that a voter campaigns if it hears from no leader and grants no vote (rule E4). */
   #checkStartsElection({ contactUs }: Times, { id }: TimedServer): void {
     const silentUs = this.#timeline.nowUs - contactUs;
     check(
@@ -215,7 +215,7 @@ export class Timeouts {
   }
 }
 
-/** E4: only a message from the leader, or a granted vote, resets the election timer. */
+/** Returns whether the request is from the leader or was granted a vote. Only these reset the election timer. */
 function resetsElectionTimer(request: PeerRequest, { currentTerm, votedFor, leaderId }: RaftStatus): boolean {
   switch (request.kind) {
     case "requestVote":

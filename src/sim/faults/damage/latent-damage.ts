@@ -3,11 +3,11 @@ import { check } from "../../checks/violation.ts";
 import { areFilesValid } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
-/** The pass that is over the damage already, the rest after it, and the next pass. */
+/** The time allowed to find damage: a scrub pass that has just missed it, the pause, and the next pass. */
 const SCRUB_US = 30_000_000;
 const LOOK_EVERY_US = 1_000_000;
 
-/** A server whose segments were damaged while it ran must find that out, although no client reads them (G7). */
+/** Checks that a running server finds damage to its segments, although no client reads them (rule G7). */
 export function awaitLatentDamage(healed: HealedCluster): void {
   const { servers, timeline } = healed.cluster;
   for (const server of servers) {
@@ -24,7 +24,8 @@ export function awaitLatentDamage(healed: HealedCluster): void {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
       healed.runUntil(LOOK_EVERY_US, () => !isUnaware());
     }
-    // A start drops damage after the checkpoint, which a later checkpoint would take in.
+    // Restart the server, which discards any damaged data after its checkpoint. A later checkpoint would include that
+    // data.
     if (isUnaware()) server.kill();
     server.start();
     healed.runUntil(SCRUB_US, () => {

@@ -1,4 +1,4 @@
-/** Members with damaged files rebuild them from each other, without an operator (P14). */
+/** Members with damaged files rebuild them from each other, without an operator (rule P14). */
 import { defined } from "../../../base/assert.ts";
 import { readServer } from "../../../engine/storage/recovery/server-recovery.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";

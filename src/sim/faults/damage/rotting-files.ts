@@ -9,11 +9,11 @@ import { damageValues } from "../damaged-values.ts";
 import { areFilesValid, runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
-/** The rest between two passes of the scrubber, a pass, and a checkpoint. */
+/** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
 const MEND_US = 20_000_000;
 const LOOK_EVERY_US = 2_000_000;
 
-/** P13: all members get a flipped bit at once. Each writes the file anew from its memory, and none ends or loses its vote. */
+/** Flips a bit in a file of every member. Each must rewrite the file from memory, without exiting or abstaining (rule P13). */
 export function rotFiles(healed: HealedCluster): void {
   const { random, timeline } = healed.cluster;
   healed.beginPhase("a file of every member is damaged while it runs: each must replace it by itself");

@@ -16,9 +16,9 @@ const SNAPSHOT_CHUNKS = 10;
  * its transfer began while the follower was unreachable: the leader keeps no log for it then.
  */
 const MAX_SNAPSHOTS = 3;
-/** A few turns of the event loop. */
+/** The delay between two puts that must go into separate messages: a few turns of the event loop. */
 const TURNS_US = 100;
-/** After messages in the wrong order, a leader sends one at a time until it knows again what the follower has. */
+/** How many times to try filling the in-flight window. After reordered messages, the leader probes with one at a time. */
 const WINDOW_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
 const COMPACTION_US = 60_000_000;
@@ -84,7 +84,7 @@ function disturbFollower(healed: HealedCluster, { what, begin, end, mayAskForVot
   healed.converge(`after server ${follower.id} ${what}`);
 }
 
-/** All other servers have the whole log, so a follower may lose acknowledged entries. */
+/** Removes a follower's log tail, which the leader must resend. That is safe because all other servers have the whole log. */
 export function cutFollowersLog(healed: HealedCluster): void {
   const { random, checks } = healed.cluster;
   const picked = healed.pickFollower();
@@ -120,14 +120,15 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   for (const client of clients) client.resume(BUSY_THINK_TIME_US);
   const discards = (): boolean =>
     healed.runUntil(COMPACTION_US, () => (leader.node?.status().firstLogIndex ?? 0) > lastIndex + 1);
-  // A single client loses seconds at the follower, and may not have written enough for a snapshot.
+  // Allow a second wait: a single client may spend seconds on the isolated follower, and write too little for a
+  // snapshot.
   const isShort = (): boolean =>
     (leader.node?.status().lastLogIndex ?? 0) < lastIndex + settings.snapshot.everyEntries;
   const isBehind = discards() || (isShort() && discards());
   check("Bounded log", isBehind, () => {
     return `server ${leader.id} still has entry ${lastIndex + 1} in its log after ${COMPACTION_US / 1e6} s: ${healed.describe()}`;
   });
-  // Let the messages that were sent before arrive, which means that they are lost.
+  // Keep the partition until all messages in transit have been dropped.
   healed.run(settings.network.latencyMaxUs);
   network.heal();
   // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
@@ -159,10 +160,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   fillWindow(healed, picked.leader, follower);
 }
 
-/**
- * The leader has lost messages to the follower. If they still counted as in flight, it could send fewer others, and in the end
- * none.
- */
+/** Checks that the leader can still fill its in-flight window to the follower. Lost messages must not occupy slots forever. */
 function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimServer): void {
   const { network, settings } = healed.cluster;
   const maxInflight = pipelinesOnlyFullBatches(settings) ? 1 : settings.maxInflight;
@@ -180,7 +178,7 @@ function fillWindow(healed: HealedCluster, leader: NodeOfServer, follower: SimSe
   });
 }
 
-/** Writes as many entries as the window has places, in a turn each. Returns how many messages to the follower were in flight. */
+/** Proposes `maxInflight` entries in separate turns. Returns the most messages that were in flight to the follower at once. */
 function sendAtOnce(
   healed: HealedCluster,
   { server: leader, node }: NodeOfServer,
@@ -203,7 +201,7 @@ function sendAtOnce(
   return inFlight;
 }
 
-/** At first, a follower has no space for the leader's snapshot. */
+/** Fills the follower's disk for a while, so that it must refuse the leader's snapshot at first. */
 function refuseSnapshot(healed: HealedCluster, follower: SimServer): void {
   follower.disk.fill(0);
   healed.run(FAULT_US);
@@ -211,7 +209,7 @@ function refuseSnapshot(healed: HealedCluster, follower: SimServer): void {
   healed.runUntil(CONVERGENCE_US, () => follower.receivesSnapshot);
 }
 
-/** The members may have changed just before. The new server gets these changes once more, unless a snapshot has replaced them. */
+/** Wipes or damages a follower's files. It must recover, which includes replaying any recent membership changes. */
 export function loseFollowersDisk(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null || votersOf(healed.configuration).length < MIN_SERVERS_TO_REPLACE_ONE) return;
@@ -227,7 +225,10 @@ export function loseFollowersDisk(healed: HealedCluster): void {
   healed.replaceRefused();
 }
 
-/** A power loss can set back the mark of the log's end. Only the damaged record then shows that entries were durable. */
+/**
+ * Cuts a follower's power and damages its log tail. The `synced-end` file may then lag, so only the damaged record
+ * shows that entries were durable.
+ */
 export function damageEndAfterPowerLoss(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;

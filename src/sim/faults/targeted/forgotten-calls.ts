@@ -1,9 +1,9 @@
-/** A frontend repeats calls that the servers have forgotten (C1). */
+/** A frontend repeats calls that the servers have forgotten (rule C1). */
 import { UNLIMITED_RETRY_WINDOW } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
-/** No other frontend has them. */
+/** Frontend ids that no simulated frontend uses. */
 const LAST_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**

@@ -1,4 +1,4 @@
-/** Another program fills the leader's disk for a while (P6). */
+/** Another program fills the leader's disk for a while (rule P6). */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
@@ -6,7 +6,7 @@ import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
 import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
 
-/** More than most seeds keep in their logs after a snapshot. */
+/** The number of puts that isolated followers miss. Most seeds keep fewer entries after a snapshot. */
 const MISSED_PUTS = 40;
 
 export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
@@ -15,7 +15,7 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   if (leader === null) return;
   const { server, node } = leader;
   healed.beginPhase(`the disk of server ${server.id} has little space for a snapshot`);
-  // Without a new entry, the last snapshot would do.
+  // Write an entry first, or the server would reuse its last snapshot.
   healed.outcomeOf(node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }));
   server.disk.fill(random.skewed(0, server.disk.usedBytes));
   healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
@@ -35,7 +35,7 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   for (const client of healed.clients) client.resume(BUSY_THINK_TIME_US);
   if (others.length >= majority(votersOf(healed.configuration).length)) {
     const hasNewLeader = (): boolean => {
-      // Log compaction frees space. The leader could then stay.
+      // Keep the disk full: log compaction frees space, and the leader would then have no reason to step down.
       leader.disk.refill();
       return others.some(isConfirmedLeader);
     };

@@ -1,4 +1,4 @@
-/** The store fills all disks, and another program takes the last free byte. Deleting and compacting alone make room again (I8). */
+/** The store fills all disks, and another program takes the last free byte. Deleting and compacting must free space (rule I8). */
 import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
@@ -11,17 +11,17 @@ import { FAULT_US } from "./durations.ts";
 const UNIT_BYTES = 16 * 1024;
 const FREE_BYTES = 16 * UNIT_BYTES;
 const VALUE_BYTES = UNIT_BYTES / 4;
-/** Old data may be compacted meanwhile. */
+/** The most puts needed to fill the disks. The bound is generous because compaction frees space meanwhile. */
 const MAX_PUTS = 2000;
-/** With more, the fault takes long. */
+/** Larger clusters skip this fault, because it would take too long. */
 const MAX_MEMBERS = 4;
 const PREFIX = "store ";
 
-/** The servers keep their reserves, so this is the last fault of a run. */
+/** Must be the last fault of a run, because it gives the servers a disk reserve that it does not remove. */
 export function fillWithStore(healed: HealedCluster): void {
   const { cluster } = healed;
   const { model } = cluster.checks.stateMachine;
-  // Before segments, each checkpoint is a copy of all data.
+  // Skip older cluster versions: without value segments, each checkpoint needs space for a copy of all data.
   if (healed.leader?.node.clusterVersion !== SUPPORTED_VERSION || healed.members.length > MAX_MEMBERS) return;
   healed.beginPhase("the store fills all disks: deleting and compacting must make room again");
   const servers = healed.members.map(({ server }) => server);
@@ -46,7 +46,7 @@ export function fillWithStore(healed: HealedCluster): void {
       return `${what} ends as ${outcome}, not ${wanted}, with ${free} bytes free: ${healed.describe()}`;
     });
 
-  // Room comes back when the log is dropped, so the disks are full only when puts stay refused.
+  // Log compaction frees some space, so the disks count as full only after two refusals in a row.
   for (let refusals = 0; refusals < 2;) {
     const outcome = put();
     if (outcome !== "overloaded") refusals = outcome === "done" ? 0 : refusals + 1;
@@ -55,7 +55,8 @@ export function fillWithStore(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.run(FAULT_US);
   }
-  // I8 leaves room on the disks of a majority. The others may have fallen behind, and simulated ones do not start over (I9).
+  // Only a majority must keep its reserve (rule I8). Free the other disks by hand: simulated servers do not wipe
+  // themselves.
   const voters = votersOf(healed.configuration);
   const withRoom = servers.filter(({ id, node }) => voters.includes(id) && node?.status().diskFull === false);
   check(
@@ -78,7 +79,7 @@ export function fillWithStore(healed: HealedCluster): void {
   repeat("a deletion", () => commit({ kind: "operation", operation }));
   repeat("a compaction", () => commit({ kind: "compact", revision: model.revision }));
   repeat("a put after the compaction", put);
-  // I8 promises this for a majority. Another member may have used up its reserve, and simulated ones do not start over (I9).
+  // A minority may have used up its reserve, and simulated servers do not wipe themselves. So free all disks by hand.
   for (const { disk } of servers) disk.freeSpace();
   healed.converge("after the disks had room again");
 }

@@ -11,8 +11,8 @@ import { FAULT_US } from "./durations.ts";
  */
 const LEADER_PAUSE_US = 1_800_000;
 /**
- * The time between two operations of a client meanwhile. Most clients write before the election, and the next leader does not
- * write so much that it must send a snapshot instead of entries.
+ * The clients' think time while the leader is paused. Most clients write before the election, but too little to make
+ * the next leader send a snapshot instead of entries.
  */
 const PAUSED_THINK_TIME_US = 40_000;
 /** The time of one disk operation. A vote takes four of them. */
@@ -37,7 +37,7 @@ export function loseTwoLeaders(healed: HealedCluster): void {
   const { lastLogIndex } = second.node?.status() ?? { lastLogIndex: 0 };
   const term = second.node?.termAt(lastLogIndex);
   network.heal();
-  // While it removes its entry from the log, the disk is full.
+  // Fill the second leader's disk just as it truncates its uncommitted entry.
   healed.runUntil(FAULT_US, () => second.node?.termAt(lastLogIndex) !== term);
   second.disk.fill(0);
   healed.run(FAULT_US);
@@ -71,7 +71,8 @@ export function pauseLeader(healed: HealedCluster): void {
 }
 
 /**
- * C2: the leader is paused with a membership change and a put that no other server has. When it resumes, one message deposes it
+ * Checks that replaced proposals are not acknowledged (rule C2). The leader is paused with a membership change and a
+ * put that no other server has. When it resumes, one message deposes it
  * and commits other entries at their indexes. A caller is only ever answered by an entry of its own kind, so the change must
  * come first: the next leader begins with an entry without a command.
  */
@@ -103,7 +104,7 @@ export function replaceProposals(healed: HealedCluster): void {
 
 /**
  * Kills the leader. All messages and disks get the same latency first, so that only randomised timeouts can separate two
- * candidates (E10).
+ * candidates (rule E10).
  */
 export function killLeader(healed: HealedCluster): void {
   const picked = healed.pickFollower();
@@ -125,7 +126,7 @@ export function killLeader(healed: HealedCluster): void {
   healed.converge(`after server ${leader.id} was killed`);
 }
 
-/** With several voters, those with a slow disk lose elections against the others. */
+/** Restarts the only voter on a slow disk, where it must still win its election. Skipped if faster voters could win instead. */
 export function restartOnSlowDisk(healed: HealedCluster): void {
   const [voter] = healed.voters;
   if (voter === undefined || votersOf(healed.configuration).length > 1) return;

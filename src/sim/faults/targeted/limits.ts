@@ -1,4 +1,4 @@
-/** Clients reach the quota and then the rate of a prefix, through any member and while the leader fails (Q1 to Q3). */
+/** Clients reach the quota and then the rate of a prefix, through any member and while the leader fails (rules Q1 to Q3). */
 import { LIMITS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RoutedCall } from "../../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
@@ -15,7 +15,7 @@ import { FAULT_US } from "./durations.ts";
 
 const PREFIX = "limited ";
 const SUBJECT = { scope: "prefix", name: PREFIX } as const;
-/** No other frontend has it. */
+/** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
 const ROUTED: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
 /** The puts that race for the quota begin within this time, and the leader fails within it. */
@@ -25,13 +25,13 @@ const RACING_PUTS = 12;
 const WRITES_PER_SECOND = 2;
 const FLOOD_PUTS = 10;
 const FLOOD_TIMEOUT_US = 2_000_000;
-/** What the rate allows until the deadline, and a first call. */
+/** The most puts that the rate limit may admit before the deadline, including one at the very start. */
 const MOST_PASSING = (WRITES_PER_SECOND * FLOOD_TIMEOUT_US) / 1e6 + 1;
 
 type Outcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
 
 interface Put {
-  /** Also its key, so it begins with PREFIX. */
+  /** The value, which is also the key and so begins with PREFIX. */
   readonly value: string;
   readonly outcome: Outcome;
 }
@@ -51,7 +51,8 @@ export function reachLimits(healed: HealedCluster): void {
 
   const raced = raceForQuota(healed);
   if (first?.outcome === "done") {
-    // The quota is full and the key is deleted, so a new write of it would be refused.
+    // A retry must be recognised before the quota check. As a new write it would be refused: the key is gone and the
+    // quota full.
     const repeated = healed.outcomeOf(put(healed, first.value, { routed: ROUTED }));
     check(
       "Limits",
@@ -77,7 +78,7 @@ export function reachLimits(healed: HealedCluster): void {
   }
 }
 
-/** Q2: concurrent puts fill the quota exactly. A follower misses the limit, or the leader fails during the puts. */
+/** Checks that concurrent puts fill the quota exactly, even if a follower misses the limit or the leader fails (rule Q2). */
 function raceForQuota(healed: HealedCluster): readonly Put[] {
   const { random, network, timeline, settings } = healed.cluster;
   const keys = random.int(0, RACING_PUTS / 2);
@@ -104,7 +105,7 @@ function raceForQuota(healed: HealedCluster): readonly Put[] {
   healed.runUntil(2 * CONVERGENCE_US, () => puts.length === RACING_PUTS);
   expectLimits(healed, [limit]);
 
-  // Puts may have failed with the leader, so these fill what is left.
+  // The leader's failure may have lost some puts, so fill the rest of the quota one put at a time.
   const rest = range(keys + 1).flatMap((n) => healed.outcomeOf(put(healed, `limited rest ${n}`)) ?? []);
   const all = [...puts, ...rest];
   const used = all.filter(({ value }) => timesPut(healed, value) > 0).length;
@@ -115,7 +116,7 @@ function raceForQuota(healed: HealedCluster): readonly Put[] {
   return all;
 }
 
-/** Q3: of a flood at one member, the rate lets some puts pass, and refuses the others at their deadline. */
+/** Floods one member with puts. The rate limit must admit some, and refuse the others at their deadline (rule Q3). */
 function floodRate(healed: HealedCluster): readonly Put[] {
   const limit = { ...SUBJECT, writesPerSecond: WRITES_PER_SECOND, isDryRun: false };
   commit(healed, { kind: "clusterInfo", change: { kind: "limit", limit } });
@@ -151,7 +152,7 @@ function expectLimits(healed: HealedCluster, expected: readonly Limit[]): void {
   }
 }
 
-/** The order of the fields does not count. */
+/** Serialises limits with a fixed field order, so that they can be compared as text. */
 function textOf(limits: readonly Limit[]): string {
   return JSON.stringify(limits, ["scope", "name", "isDryRun", ...MEASURES]);
 }

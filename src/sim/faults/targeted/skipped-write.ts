@@ -6,10 +6,10 @@ import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
 
-/** Until the leader counts a silent follower as unreachable, and discards its entries. */
+/** The time until the leader treats a silent follower as unreachable, and no longer keeps log entries for it. */
 const SILENCE_US = 2 * ELECTION_TIMEOUT_US;
 
-/** F7: a follower forwards a put, and gets a snapshot in place of its entry. It must still answer its client. */
+/** A follower forwards a put, and gets a snapshot instead of that entry. It must still answer its client (rule F7). */
 export function skipForwardedWrite(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null) return;

@@ -17,7 +17,7 @@ export function serveTenants(healed: HealedCluster): void {
     healed.members.map(({ server }) => server),
   );
   healed.run(DURATION_US / 2);
-  // The follower may then get its users, limits and the usage of its quotas from a snapshot.
+  // Isolate a follower, so that it may have to load users, limits and quota usage from a snapshot.
   const picked = healed.pickFollower();
   if (picked !== null) healed.isolate(picked.follower.server);
   healed.run(DURATION_US / 2);

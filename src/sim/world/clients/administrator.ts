@@ -11,9 +11,9 @@ import { Fields, request } from "./etcd-messages.ts";
 import { write } from "./judged-calls.ts";
 
 const MAX_PAUSE_US = 400_000;
-/** The share of the rounds that raise an alarm. It holds up all other clients. */
+/** The probability that a round raises NOSPACE. It is low because the alarm blocks all other clients' puts. */
 const ALARMS = 0.1;
-/** No server has this id, so a full disk is another alarm. */
+/** A member id that no server has, so that this client's alarm is distinct from those of full disks. */
 const ALARMED_MEMBER = 1000;
 /** The values of etcd's AlarmAction. */
 const [LIST, ACTIVATE, DEACTIVATE] = [0, 1, 2];

@@ -21,7 +21,7 @@ export type SimCall =
 export type ClientAnswer =
   /** `value` is what a get found. */
   | { readonly kind: "done"; readonly value: string | null }
-  /** Of etcd's API. null: the state machine has refused the write. */
+  /** A response of etcd's API; `response` is null if the state machine has refused the write. */
   | { readonly kind: "response"; readonly response: Fields | null }
   /** The server did nothing. `leaderId` is the leader, if the server knows it. */
   | { readonly kind: "refused"; readonly leaderId: MemberId | null }
@@ -81,7 +81,7 @@ async function answerPut(
   }
 }
 
-/** Only an alarm refuses a put. */
+/** Returns whether an alarm has refused the put, now or at its first attempt. */
 function isRefused(result: CommandResult): boolean {
   return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }

@@ -27,14 +27,14 @@ export type ClientKind =
   | "throughFrontend"
   /** No request ids and no frontend: the client must not retry a write that may have taken effect. */
   | "noIds"
-  /** Calls etcd's API at any member, which gives the ids. The client must not retry either. */
+  /** Calls etcd's API at any member, which assigns the request ids. The client must not retry an uncertain write. */
   | "etcd"
   /** Calls etcd's API at any member, with the ids of a frontend. */
   | "etcdThroughFrontend";
 
 const ATTEMPT_MIN_US = 200_000;
 const ATTEMPT_MAX_US = 1_200_000;
-/** A member waits for a leader, and sends a write again by itself. */
+/** The longest timeout of an etcd call. It is long because the member waits for a leader and retries by itself. */
 export const ETCD_ATTEMPT_MAX_US = 2_500_000;
 const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
@@ -75,7 +75,7 @@ export class SimClient {
   readonly #history: History;
   readonly #frontend: SimFrontend;
   #operations = 0;
-  /** What the client knows of the keys. */
+  /** The value that the client last saw for each key. */
   readonly #seen = new Map<string, Value>();
   /** The server that the client calls next. A client of raft.proto takes it for the leader. */
   #server: MemberId;
@@ -337,7 +337,7 @@ export class SimClient {
     }
     if (answer === null || answer.kind !== "refused") operation.mayHaveHappened = true;
     const mustNotRetry = (this.#kind === "noIds" || this.#kind === "etcd") && operation.mayHaveHappened;
-    // Some clients give up after a definite error, which must then be the truth.
+    // Sometimes give up after a definite error, so that the checks verify that the write really had no effect.
     const isDeterred = this.#kind === "etcd" && random.chance(0.5);
     if (isWrite && (isDeterred || mustNotRetry || answer?.kind === "expired")) {
       this.#giveUp(operation);
@@ -364,7 +364,7 @@ export class SimClient {
         routed: call.routed,
         ...(isOfClient && { sinceRevision: isRepeated ? 0 : null }),
       };
-      // Like a connection, the choice lasts for a while.
+      // Usually stay with the same server, as a client with a connection does.
       if (random.chance(NEW_CONNECTIONS)) this.#server = random.int(0, servers.length - 1);
       callOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
         onAnswer(answer === null ? null : etcdAnswer(answer));

@@ -1,6 +1,6 @@
 /**
- * Clients that compete for a lock, or in an election. In both, each has a key under one name, and the oldest key has its turn. So every
- * answer is compared with the oldest key of the model, at the revision in its header.
+ * Clients of the Lock and Election services. Each contender has a key under one prefix, and the oldest key holds the
+ * lock or leads. Every response is checked against the model's oldest key at the response's revision.
  */
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -15,7 +15,7 @@ import { grantUnnamed } from "./leaseholder.ts";
 const NAME = "queue";
 const TTL_SECONDS = 2;
 const MAX_PAUSE_US = 300_000;
-/** The share of the turns that the client keeps until its lease ends. */
+/** The probability that a client never releases the lock, so that its lease must expire. */
 const ABANDONED = 0.1;
 const MAX_OBSERVING_US = 2_000_000;
 
@@ -67,7 +67,7 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   if (await holdsOn(client)) await leave(client, request(`${ELECTION}/Resign`, leader), key);
 }
 
-/** Resolves after a while, to whether the client ends its turn by itself. */
+/** Holds the lock for a random time, and resolves to whether the client should release it. */
 async function holdsOn(client: DirectClient): Promise<boolean> {
   const { random } = client.cluster;
   return (await client.sleep(random.int(1, MAX_PAUSE_US))) && !random.chance(ABANDONED);
@@ -98,9 +98,9 @@ async function leave(client: DirectClient, asked: EtcdRequest, key: string): Pro
   );
 }
 
-/** Returns the key. */
+/** Checks that `key` was the oldest contender when it won, and returns it. */
 function checkTurn(client: DirectClient, response: Fields, key: string, lease: LeaseId): string {
-  // As in etcd, the header of a campaign is that of its beginning.
+  // Accept any revision since the header's: as in etcd, a Campaign response has the revision at which the call began.
   const oldest = oldestBetween(client, headerOf(response).revision, modelOf(client).revision);
   check(
     "Locks",
@@ -123,7 +123,7 @@ export async function askForLeader(client: DirectClient): Promise<void> {
   });
 }
 
-/** An observer is told of each leader and each value once, unless they are compacted before it reads them. */
+/** Checks that an Observe stream reports each leader and value exactly once, unless compaction has removed them. */
 function observe(client: DirectClient): void {
   const { cluster } = client;
   const model = modelOf(client);

@@ -16,13 +16,13 @@ import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import { UNLIMITED_MEMORY } from "../rpc/served-call.ts";
 import { CLIENT_CALL, formatClientCall } from "../../../net/wire/client-call.ts";
 
-/** A server waits for its client when more messages are on their way. */
+/** Simulates flow control: a server stops sending while more than this many responses are unread. */
 const MAX_UNREAD = 2;
 
-/** The share of a client's time that the server gets. The rest lets its error arrive. */
+/** The server's deadline as a fraction of the client's timeout. The rest gives its error time to arrive. */
 const DEADLINE_SHARE = 0.9;
 
-/** How long it takes until the client has room for the next piece of a long message, at most. */
+/** The longest delay until the client accepts the next chunk of a long message. */
 const MAX_PIECE_US = 50_000;
 
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
@@ -42,7 +42,7 @@ export interface Caller {
 }
 
 export interface CallOptions {
-  /** Absent: the client has a certificate for servers. */
+  /** The client's address and token. If absent, the client uses a server certificate, which has all rights. */
   readonly caller?: Caller | undefined;
   /** Whether the client sends nothing after its request. */
   readonly isUnary: boolean;
@@ -72,7 +72,7 @@ export class EtcdCall {
         network.sendForClient(() => arrive(() => options.onError(REFUSED_CONNECTION)));
         return;
       }
-      // The request of a client that has given up is still served, unless it would be for ever.
+      // A unary call is served even if its client has given up. A stream is not, because nothing would end it.
       if (!this.#isOpen && !options.isUnary) return;
       const served = new MemoryCall(cluster, state, options, arrive);
       this.#served = served;
@@ -85,7 +85,7 @@ export class EtcdCall {
     this.#cluster.network.sendForClient(() => this.#served?.input((handler) => handler.message(message)));
   }
 
-  /** The client reads nothing for this long. */
+  /** Makes the client stop reading for `durationUs`. */
   stall(durationUs: number): void {
     if (this.#served !== null) this.#served.readsFromUs = this.#cluster.timeline.nowUs + durationUs;
   }
@@ -117,12 +117,12 @@ export function callOnce(
   cluster.timeline.schedule(options.timeoutUs, () => once(null));
 }
 
-/** Whether the error says that a write may have taken effect. After any other, it never does (C2, C7, C8). */
+/** Returns whether the error leaves a write's outcome unknown. After any other error, the write must never take effect. */
 export function isUnknownOutcome({ message }: GrpcError): boolean {
   return message.startsWith("etcdserver: request timed out");
 }
 
-/** Faults cause these errors. A server that reports damage without a fault fails the run by itself. */
+/** The statuses that injected faults can cause, so they are not compared with the model. Spurious damage is checked elsewhere. */
 const PASSING: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
@@ -142,7 +142,7 @@ export class MemoryCall {
   readonly memory = UNLIMITED_MEMORY;
   onEnded: ServerCall["onEnded"] = null;
   isOver = false;
-  /** The client reads nothing until then. */
+  /** The time until which the client reads no responses. */
   readsFromUs = 0;
   readonly #cluster: SimCluster;
   readonly #server: RunningServer;
@@ -153,11 +153,11 @@ export class MemoryCall {
   #handler: CallHandler | null = null;
   /** The beginning of a message that is sent in parts. */
   #partial: Buffer = Buffer.alloc(0);
-  /** A long message, and what was sent after it. */
+  /** The send queue: a long message that is sent chunk by chunk, and the messages behind it. */
   #queue: { readonly pieces: Iterator<Uint8Array>; readonly release?: (() => void) | undefined }[] = [];
   /** The chunks of a RangeStream so far, which together are one RangeResponse. null: this is another method. */
   #chunks: string | null = null;
-  /** What is on its way to the client. */
+  /** The responses in transit, each as the action that the client runs when it arrives. */
   readonly #unread: (() => void)[] = [];
   readonly #setbacksBefore: number;
 
@@ -272,7 +272,7 @@ export class MemoryCall {
   hold(): void {}
   sendHeaders(): void {}
 
-  /** Takes a piece when the client has room. So the store may have changed since the message was sent. */
+  /** Schedules the next chunk of a long message. Chunks are produced lazily, so the store may change between them. */
   #planPiece(): void {
     const { random, timeline } = this.#cluster;
     const delayUs = Math.max(random.skewed(1, MAX_PIECE_US), this.readsFromUs - timeline.nowUs);
@@ -313,7 +313,7 @@ export class MemoryCall {
     const response = this.#chunks === null ? message : new Fields(Buffer.from(this.#chunks, "latin1"));
     // Only the last chunk has a header.
     if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
-    // The service would take a violation for a bug of its own.
+    // Report a violation directly: if it were thrown, the service would treat it as its own internal error.
     try {
       if (!WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
       this.#post(this.#options.onSent(response, this));

@@ -8,10 +8,10 @@ import type { Operation } from "../../../engine/kv/txn/transaction.ts";
 import type { Rpc } from "../../../net/wire/rpc.ts";
 
 export interface EtcdRequest {
-  /** "Service/Method". */
+  /** The method, as "Service/Method". */
   readonly method: string;
   readonly body: Buffer;
-  /** What a request of the service KV means. */
+  /** The decoded operation, for requests of the KV service. */
   readonly operation?: Operation;
 }
 
@@ -117,7 +117,7 @@ export function keyValueOf(pair: Fields): KeyValue {
   };
 }
 
-/** Reads a LeaseKeepAliveResponse. 0: the lease has ended. */
+/** Returns the TTL in a lease response. In a LeaseKeepAliveResponse, 0 means that the lease has ended. */
 export function secondsOf(response: Fields): number {
   return response.integer(3);
 }

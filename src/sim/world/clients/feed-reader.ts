@@ -3,7 +3,7 @@ import { isSameEntry } from "../../checks/raft/log-matching.ts";
 import { check } from "../../checks/violation.ts";
 import type { DirectClient } from "./direct-client.ts";
 
-/** Reads a member's log feed, as the agent of a backup does. It must return committed entries without a gap, and their revision (K1). */
+/** Reads a member's log feed, as the agent of a backup does. It must return committed entries without a gap, and their revision (rule K1). */
 export function readFeed(client: DirectClient): void {
   const { random, checks, fail } = client.cluster;
   const { id, state } = client.pickServer();

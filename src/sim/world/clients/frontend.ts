@@ -22,7 +22,7 @@ export class SimFrontend {
   readonly #restart: number;
   readonly #nextRouterId: () => number;
   #process: FrontendProcess;
-  /** By "routerId/routerCall". */
+  /** The calls that were answered, by "routerId/routerCall". */
   readonly #answered = new Map<string, SimCall>();
 
   /** `restart` is the probability of a restart before a call. `nextRouterId` never returns an id twice. */

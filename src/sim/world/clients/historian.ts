@@ -29,7 +29,7 @@ export async function readHistory(client: DirectClient): Promise<void> {
   }
 }
 
-/** `wanted` 0: the server's revision. Servers answer from what they have applied, which may be out of date. */
+/** Checks HashKV at revision `wanted` against the model. 0 means the server's own revision, which may lag. */
 async function hash(client: DirectClient, wanted: Revision): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const answer = await client.call(request("Maintenance/HashKV", [1, wanted]), { wanted });

@@ -1,4 +1,4 @@
-/** Calls of the services History and Sizes. Each answer must have exactly what the model shows to its user (H1 to H4). */
+/** Calls of the services History and Sizes. Each answer must have exactly what the model shows to its user (rules H1 to H4). */
 import type { Change, ChangesPage } from "../../../engine/kv/history/history-types.ts";
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
@@ -27,7 +27,7 @@ export async function readPast(client: DirectClient, userOf: UserOf = () => "roo
   else await readChanges(client, userOf, range);
 }
 
-/** Resolves to null if there is no response. Only `mayRefuse` justifies a refusal. */
+/** Makes a call, and resolves to its response or null. A refusal is a violation unless `mayRefuse` allows it. */
 async function ask<Query extends object, Answer>(
   client: DirectClient,
   rpc: Rpc<Query, Answer>,
@@ -83,7 +83,7 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
         (hasChanged() || (query.firstRevision || query.lastRevision || Infinity) < before.compactedRevision);
   for (let pages = 0; pages < MAX_PAGES && userOf() === user; pages++) {
     const page: ChangesPage | null = await ask(client, CHANGES, { ...query, cursor }, mayRefuse);
-    // After a compaction or a change of rights, the pages are no parts of one list.
+    // Stop after a compaction or a permission change, because later pages need not continue the same list.
     if (page === null || (pages > 0 && hasChanged())) return;
     first ??= page;
     found.push(...page.changes);
@@ -129,7 +129,8 @@ async function readMoment(client: DirectClient): Promise<void> {
   const isRight = model.pointsFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
     if ("timeMs" in query && stamps.hasSteppedBack) {
-      // The time may be refused. An answer must lie between two stamps that enclose it.
+      // After clocks have jumped back, a lookup by time may be refused. A result must still have timestamps that
+      // enclose the time.
       if (found.outcome !== "found") return true;
       const isLast = found.revision === at || stamps.timeOf(found.revision + 1) > timeMs;
       return isLast && found.timeMs <= timeMs;
@@ -166,7 +167,7 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
     const { isPartial, isVisible } = sightOf(point.users, user, within);
     const all = childrenFor(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
-    // Long names can shorten the list, but not empty it.
+    // A server may list fewer children than the limit if their names are long, but must list at least one.
     const others = listed.splice(Math.max(1, Math.min(query.limit, children.length)));
     return isSame(
       { ...found, children },

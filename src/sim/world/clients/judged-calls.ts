@@ -30,7 +30,7 @@ export async function operate(client: DirectClient, operation: Operation): Promi
   } else await write(client, { kind: "operation", operation });
 }
 
-/** Sends a request that means `operation`, which changes nothing. */
+/** Sends `request`, which encodes the read-only `operation`, and checks the response against the model. */
 export async function read(client: DirectClient, operation: Operation, request: EtcdRequest): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const [first, compactedBefore] = isSerializable(operation)

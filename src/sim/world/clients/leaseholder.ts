@@ -4,7 +4,7 @@ import type { DirectClient } from "./direct-client.ts";
 import { Fields, grant, headerOf, keepAlive, request, secondsOf } from "./etcd-messages.ts";
 import { operate, write } from "./judged-calls.ts";
 
-/** How long leases last without a renewal. At the right speed, the short time is the least that servers grant. */
+/** The shortest lease TTL in the workload. At a `leaseSpeed` of 1, it is also the least that servers grant. */
 const SHORT_SECONDS = 2;
 const LONG_SECONDS = 6;
 export const MAX_LEASE_US = LONG_SECONDS * 1_000_000;
@@ -35,7 +35,7 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
     const success = Array.from({ length: random.int(1, MAX_KEYS) }, (_, n) => ({
       kind: "put" as const,
       key: `lease-${firstLease}/${MAX_KEYS - n}`,
-      // An empty value replaces another one, too.
+      // Include empty values, to test that they overwrite the previous value.
       value: random.chance(0.5) ? "" : `${lease}`,
       lease: random.chance(LEASED) ? lease : NO_LEASE,
       wantsFormer: random.chance(0.3),
@@ -43,7 +43,8 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
     await operate(client, { kind: "transaction", compare: [], success, failure: [] });
     await use(client, lease);
     if (!random.chance(REVOKED)) continue;
-    // Without waiting, the next grant can come between this revocation and that of the leader.
+    // Sometimes do not wait, so that the next grant of this id can land between this revocation and the leader's
+    // expiry.
     const revoked = write(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
@@ -62,7 +63,7 @@ async function grantNamed(client: DirectClient, lease: LeaseId, ttlSeconds: numb
 export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
-  // Servers raise a time that is too short.
+  // Ask for 1 s instead of the minimum TTL, to check that servers round it up.
   const answer = await client.call(grant(NO_LEASE, ttlSeconds === SHORT_SECONDS ? 1 : ttlSeconds), {
     ttlSeconds,
   });
@@ -84,7 +85,7 @@ export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Pr
 async function use(client: DirectClient, lease: LeaseId): Promise<void> {
   const { random } = client.cluster;
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
-    // Some renewals come too late.
+    // Sometimes sleep past the TTL, to test renewals of expired leases.
     if (!(await client.sleep(random.int(1, SHORT_SECONDS * random.pick([200_000, 1_200_000]))))) return;
     await (random.chance(0.7) ? timeToLive(client, lease) : listLeases(client));
     if (random.chance(0.7) && (await renew(client, lease)) === 0) return;

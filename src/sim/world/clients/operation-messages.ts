@@ -6,7 +6,7 @@ import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.t
 import { EMPTY_RESPONSE, type ModelResponse } from "../../model/evaluation.ts";
 import { headerOf, keyValueOf, nested, rangeFields, type EtcdRequest, type Fields } from "./etcd-messages.ts";
 
-/** In the order of their numbers in RequestOp and ResponseOp, from 1. */
+/** The kinds of operations, ordered by their field numbers in RequestOp and ResponseOp, from 1. */
 const KINDS = ["range", "put", "delete", "transaction"] as const;
 const METHODS = {
   range: "KV/Range",
@@ -79,7 +79,7 @@ function comparisonField({ range, field, relation, operand }: Comparison): Field
   );
 }
 
-/** `kind` null: the response has only a header. */
+/** Decodes a response into the model's form. If `kind` is null, only the header is read. */
 export function readResponse(kind: Operation["kind"] | null, fields: Fields): ModelResponse {
   const response = { ...EMPTY_RESPONSE, revision: headerOf(fields).revision };
   switch (kind) {

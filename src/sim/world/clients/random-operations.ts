@@ -16,7 +16,7 @@ import type { StoreModel } from "../../model/store-model.ts";
 import type { SimCluster } from "../cluster.ts";
 import { COMPARE_TARGETS, ORDERS, RELATIONS, SORT_TARGETS } from "./operation-messages.ts";
 
-/** The keys that these operations change. Many begin with others, and have the lowest or the highest byte. */
+/** The keys that these operations change. To test range boundaries, many are prefixes of others or contain 0x00 or 0xff. */
 export const RANGE_KEYS: readonly [ByteString, ...ByteString[]] = [
   "r/",
   ...["\0", "a", "b", "\xff"].flatMap((first) =>
@@ -92,17 +92,17 @@ export class RandomOperations {
     return Math.max(1, this.#random.pick([readable, readable, revision, compactedRevision]) + this.#offset());
   }
 
-  /** Its value is unique, unless the put has options. `withOptions` is the probability of that. */
+  /** Returns a put of a unique value or, with the probability `withOptions`, one with a random value, lease and flags. */
   put(key: ByteString = this.#random.pick(RANGE_KEYS), withOptions: number = 0.5): PutOperation {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
     const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
     const id = `${random.int(0, 2 ** 30)}r${timeline.nowUs}`;
-    // A sort needs several rounds for values with a long common beginning.
+    // Sometimes put the padding first: a long common prefix makes a sort by value take several passes.
     const unique = random.chance(0.5) ? id + padding : padding + id;
     if (!random.chance(withOptions))
       return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
-    // A missing key would refuse the whole transaction.
+    // Seldom use ignore_value or ignore_lease on a missing key, because that fails the whole transaction.
     const keeps = this.#model.history.at(key, Infinity) === null ? 0.02 : 0.25;
     const value = random.chance(keeps) ? null : random.pick([unique, "", "5", "\xff"]);
     const lease = random.chance(keeps) ? null : this.#lease();
@@ -116,7 +116,7 @@ export class RandomOperations {
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
   }
 
-  /** Returns a transaction whose answer is too long to be remembered, and has versions that it has deleted. */
+  /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
   exchange(): Transaction {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
       Object.assign(plainRange(ALL_RANGE_KEYS), { order, sortBy, serializable }),
@@ -155,7 +155,7 @@ export class RandomOperations {
     };
   }
 
-  /** Few change a key twice. */
+  /** Returns a random transaction. A few are invalid on purpose, because they change a key twice. */
   transaction(mayWrite: boolean): Transaction {
     for (;;) {
       const transaction = this.#transaction(mayWrite, 0);
@@ -163,7 +163,7 @@ export class RandomOperations {
     }
   }
 
-  /** Returns a transaction that reads the values of all RANGE_KEYS so often before it puts one. */
+  /** Returns a slow transaction: it compares the values of all RANGE_KEYS `times` times, then puts one key. */
   scan(times: number): Transaction {
     const comparison = { range: ALL_RANGE_KEYS, field: "value", relation: "notEqual", operand: "x" } as const;
     const compare = Array.from({ length: times }, () => comparison);

@@ -4,11 +4,11 @@ import { operationRequest } from "./operation-messages.ts";
 import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
 
 const MAX_PAUSE_US = 300_000;
-/** Other calls follow a write at this distance at most. Most are much closer, so that they arrive while it is applied. */
+/** The longest delay between a write and its concurrent calls. Most delays are short, so that they arrive while it is applied. */
 const MAX_DELAY_US = 30_000;
 const COMPACTIONS = 0.1;
 
-/** Sends writes of every kind, and reads and compacts meanwhile. Each answer must be one revision's (G8, G9). */
+/** Sends random writes with concurrent reads and compactions. Each response must reflect a single revision (rules G8, G9). */
 export async function changeRanges(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);

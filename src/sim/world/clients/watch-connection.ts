@@ -17,7 +17,7 @@ import {
 /** A watch as its client knows it. It outlives connections. */
 export interface ClientWatch {
   readonly options: WatchOptions;
-  /** null: the client does not know yet where it begins. */
+  /** The events that the watch must receive; null until the client knows its start revision. */
   expected: ExpectedEvents | null;
 }
 
@@ -40,7 +40,7 @@ export class WatchConnection {
   readonly call: EtcdCall;
   readonly #cluster: SimCluster;
   readonly #record: (what: string, detail: unknown) => void;
-  /** By id. */
+  /** The watches on this stream, by watch id. */
   readonly #opened = new Map<number, Opened>();
   /** How many of the requests so far the server must refuse. */
   #refusals = 0;
@@ -110,7 +110,7 @@ export class WatchConnection {
     return creation(size < 2 ? 0 : id, watch.options, from);
   }
 
-  /** W7: once a watch has had every change, a pin keeps the next ones. */
+  /** Checks that a watch which has caught up is not cancelled by compaction, because it pins its revision (rule W7). */
   #sent({ kind, id }: WatchMessage, hasSetback: boolean): void {
     for (const [openedId, opened] of this.#opened) {
       const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
@@ -139,7 +139,7 @@ export class WatchConnection {
       return;
     }
     const opened = this.#opened.get(id);
-    // The watch has ended before the request for its id arrived.
+    // A deliberately duplicate id became valid, because the original watch ended first. Give up this connection.
     if (kind === "created" && opened?.state === "ended" && this.#refusals > 0) return this.call.close();
     check("Watches", opened !== undefined && isExpected(opened, message), () => {
       return `watch ${id}, which is ${opened?.state ?? "unknown"}, gets "${kind}" without having asked for that`;

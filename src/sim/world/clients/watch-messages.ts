@@ -12,10 +12,10 @@ export interface WatchOptions extends WatchFilter {
 /** The id of a response that concerns all watches of a stream, or none. */
 export const NO_WATCH = -1;
 
-/** Asks a stream how far it is. */
+/** An encoded WatchProgressRequest. */
 export const PROGRESS: Buffer = encodeMessage([nested(3)]);
 
-/** `id` 0: the server chooses one. `startRevision` 0: from now on. */
+/** Encodes a WatchCreateRequest. With `id` 0 the server picks the id. With `startRevision` 0 the watch starts now. */
 export function creation(id: number, options: WatchOptions, startRevision: Revision): Buffer {
   const filters = `${options.wantsPuts ? "" : "\x00"}${options.wantsDeletions ? "" : "\x01"}`;
   const fields: readonly Field[] = [
@@ -37,7 +37,7 @@ export function cancellation(id: number): Buffer {
 export interface WatchMessage {
   readonly kind: "refused" | "created" | "events" | "progress" | "compacted" | "cancelled";
   readonly id: number;
-  /** That of the header, or the compacted one. */
+  /** The compact revision if `kind` is "compacted", otherwise the header's revision. */
   readonly revision: Revision;
   readonly events: readonly WatchEvent[];
   /** The next message has more of these events. */

@@ -13,12 +13,12 @@ import { PROGRESS, type WatchOptions } from "./watch-messages.ts";
 /** How long a connection lasts, at most. Most are shorter. */
 const MAX_CONNECTION_US = 2_000_000;
 const MIN_CONNECTION_US = 100_000;
-/** A slow client gets another fragment within this time. */
+/** How long the client waits for the next fragment before it closes the connection. */
 const FRAGMENT_US = 250_000;
 const MAX_WATCHES = 4;
 /** How often a client begins a new watch, instead of continuing the last one. */
 const NEW_WATCHES = 0.1;
-/** The share of the connections on which the client does each of the unusual things. */
+/** The probability, per connection, of each of these: stalling, cancelling a watch, and requesting an invalid one. */
 const UNUSUAL = 0.25;
 
 export class SimWatcher {
@@ -27,7 +27,7 @@ export class SimWatcher {
   readonly #operations: RandomOperations;
   /** Counts the connections. */
   #connections: number;
-  /** The servers that the client uses while it must get every change; null: its usual ones, and it begins new watches, too. */
+  /** If set, the client connects only to these servers and neither stalls nor replaces watches, so that it can catch up. */
   reliableServers: readonly SimServer[] | null = null;
   #watches: readonly ClientWatch[];
 
@@ -54,7 +54,7 @@ export class SimWatcher {
     return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
   }
 
-  /** The present connection is its last. */
+  /** Stops reconnecting once the current connection ends. */
   stop(): void {
     this.#isStopped = true;
   }
@@ -80,7 +80,7 @@ export class SimWatcher {
     const lastsUs = random.skewed(MIN_CONNECTION_US, MAX_CONNECTION_US);
     const sometime = (action: () => void): void => timeline.schedule(random.int(0, lastsUs), action);
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
-    // Without asking, the client would not notice a watch that falls silent: its next connection reads the history.
+    // Request progress, which exposes a watch that drops events. Reconnecting would hide that by replaying the history.
     for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
     if (isFree && random.chance(UNUSUAL)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
     if (isFree && random.chance(UNUSUAL)) sometime(() => connection.cancelOne());
@@ -88,7 +88,7 @@ export class SimWatcher {
     timeline.schedule(lastsUs, () => this.#end(connection, 0));
   }
 
-  /** A client that must get every change stays while fragments arrive: its next connection would begin with the first one again. */
+  /** Closes the connection and reconnects. A client that must catch up waits while fragments arrive, or it would start over. */
   #end(connection: WatchConnection, fragmentedBefore: number): void {
     const { fragmentedEvents } = connection;
     if (this.reliableServers !== null && fragmentedEvents > fragmentedBefore) {
@@ -99,7 +99,7 @@ export class SimWatcher {
     if (!this.#isStopped) this.#connect();
   }
 
-  /** It begins now, in the past, or in the near future. */
+  /** Returns a random watch that starts now, in the past, or in the near future. */
   #newWatch(): ClientWatch {
     const { random, checks } = this.#cluster;
     const { model } = checks.stateMachine;

@@ -13,7 +13,7 @@ export const OPERATOR = "operator";
 const DOMAIN = ".test";
 const LOOKUP_MS = 2;
 const SLOW_MS = 3000;
-/** As in net/dialing/system-names.ts. */
+/** The retry interval of DNS queries, equal to that in net/dialing/system-names.ts. */
 const RESEND_MS = 1000;
 const RESENDS = 10;
 
@@ -22,9 +22,9 @@ export function nameOf(host: string): string {
 }
 
 export class AddressPlan {
-  /** By machine: what the name server answers instead of its present address. */
+  /** Stale or wrong DNS records, by machine. They override the machine's current address. */
   readonly records: Map<string, readonly string[]> = new Map();
-  /** By the machine that asks. */
+  /** The DNS fault that each machine sees in its own lookups. */
   readonly faults: Map<string, NameFault> = new Map();
   /** The addresses of the machines that have moved. */
   readonly moved: Map<string, string> = new Map();

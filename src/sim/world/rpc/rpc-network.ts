@@ -19,13 +19,13 @@ export interface Endpoint {
 export interface OpenPort extends Endpoint {
   readonly address: string;
   readonly options: GrpcServerOptions;
-  /** Resets each connection. */
+  /** Callbacks that reset each connection when the port closes. */
   readonly onClose: Set<() => void>;
 }
 
 export interface ArrivedCall {
   readonly caller: Endpoint;
-  /** Of the server. */
+  /** The host of the server that received the call. */
   readonly host: string;
   readonly connection: object;
   readonly path: string;
@@ -36,7 +36,7 @@ export interface ArrivedCall {
 export class RpcNetwork {
   readonly environment: Environment;
   readonly addresses: AddressPlan = new AddressPlan();
-  /** By "machine:port". */
+  /** The listening ports, by "machine:port". */
   readonly ports: Map<string, OpenPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */
   readonly isCut: (from: string, to: string) => boolean;
@@ -45,7 +45,7 @@ export class RpcNetwork {
   onCall: ((arrived: ArrivedCall) => void) | null = null;
   /** By host: the hosts that it cannot reach, although others can. */
   readonly unreachable: Map<string, readonly string[]> = new Map();
-  /** By machine. */
+  /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
   readonly #forgottenAtUs = new Map<string, number>();
 
   constructor(environment: Environment, isCut: RpcNetwork["isCut"]) {

@@ -22,7 +22,7 @@ export interface UnaryRequest {
   readonly path: string;
   readonly message: Buffer;
   readonly metadata: Metadata;
-  /** null: the server is not told. */
+  /** The timeout that the client sends to the server; null if it sends none. */
   readonly timeoutMs: number | null;
 }
 
@@ -83,7 +83,7 @@ export class ServedCall {
     const sendRest = (): void => {
       this.orFail(() => {
         for (let piece = rest.next(); piece.done !== true; piece = rest.next()) {
-          // An empty piece asks for a pause, for example until a damaged value is repaired.
+          // An empty chunk asks for a pause, for example until a damaged value is repaired.
           if (piece.value.length === 0) return void this.clock.setTimer(PAUSE_MS, sendRest);
           this.send(piece.value);
         }
@@ -121,7 +121,7 @@ export class ServedCall {
 
   #end(outcome: Buffer | GrpcError): void {
     if (this.isOver) return;
-    // Rate limits wait for the size of an answer.
+    // Report the response's size, which limits on read bytes need.
     if (!(outcome instanceof GrpcError)) this.record.onAnswer?.(outcome.length);
     this.onEnded?.(outcome instanceof GrpcError ? outcome.status : STATUS.ok);
     this.#answer(outcome);

@@ -3,7 +3,7 @@ import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
 import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
 import { PAUSE_MS, ServedCall } from "./served-call.ts";
 
-/** The server's end of a call with one request and many responses. The client always has room for them. */
+/** The server's end of a call with one request and many responses, without flow control. */
 export class ServedStream extends ServedCall {
   onMessage: (message: Buffer) => void = () => {};
   onCancelled: (() => void) | null = null;

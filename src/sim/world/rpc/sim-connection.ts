@@ -14,7 +14,7 @@ import { ServedStream } from "./served-stream.ts";
 
 /** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
 const DEAD_CONNECTION_MS = 40_000;
-/** TCP repeats its first packet. */
+/** The interval at which an unanswered TCP SYN is retransmitted. */
 const SYN_MS = 1000;
 
 const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
@@ -78,7 +78,7 @@ export class SimCall {
 
 export class SimConnection implements ClientConnection {
   readonly address: string;
-  /** As the server sees it. */
+  /** The client's IP address, as the server sees it. */
   readonly remoteAddress: string;
   readonly hasLargeRequest = false;
   canOpen = true;
@@ -97,7 +97,7 @@ export class SimConnection implements ClientConnection {
   readonly #calls = new Set<SimCall>();
   readonly #reset = (): void => this.#toClient(() => this.close());
   #user: ConnectionUser | null = null;
-  /** After a dropped message, nothing more arrives. */
+  /** Whether a message was dropped. All later ones are dropped too, because TCP delivers in order. */
   #hasGap = false;
 
   constructor(network: RpcNetwork, owner: Endpoint, address: string, ip: string) {

@@ -8,7 +8,7 @@ import type { PeerUrls } from "../../../net/peer-urls.ts";
 import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
-/** As in net/grpc/server/client-hold.ts. */
+/** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
 const HOLD_HANDSHAKE_MS = 4000;
 
 /** The real dialer, with simulated connections and lookups. */

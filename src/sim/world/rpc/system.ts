@@ -1,4 +1,4 @@
-/** What a simulated machine gives to the real start of a member. */
+/** The simulated clock, disk, network and logger that the production startup code of a member runs on. */
 import type { SecretProofs } from "../../../auth/cluster-secret.ts";
 import type { LogFields } from "../../../base/observability/log-line.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
@@ -17,7 +17,7 @@ const FIRST_DAY_MS = 1_700_000_000_000;
 /** See `logFileBytes`: the size of the disk decides that of a log file. */
 const LOG_FILES_PER_DISK = 64;
 const MIN_LOG_FILE_BYTES = 2000;
-/** How often these are logged depends on the real time. */
+/** Log messages that are rate-limited by real time. They are dropped to keep the trace deterministic. */
 const THROTTLED = /^(?:call|server|connection) refused|slow/;
 
 /** All members and the operator have the secret of the cluster. */
@@ -81,7 +81,8 @@ function simulatedSystem(
       totalBytes: LOG_FILES_PER_DISK * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // Files of a few kB would never be worth giving up for a snapshot (server/lifecycle/steps/outgrown-disk.ts).
+    // `directoryBytes` reports 1 GiB, because a member with a full disk would never discard a few kB to load a
+    // snapshot.
     residentBytes: () => 0,
     anonymousBytes: () => 0,
     directoryBytes: async () => GIB,

@@ -1,4 +1,4 @@
-/** Calls that set limits, list them, and run into their rates. */
+/** Calls that set and list limits, and that exceed rate limits on purpose. */
 import { keysWithPrefix, singleKey } from "../../../../engine/kv/key-range.ts";
 import { isQuota, MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
@@ -16,9 +16,9 @@ import type { Operation } from "../../../../engine/kv/txn/transaction.ts";
 
 const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
-/** An unused rate is saved up for so long. */
+/** The burst allowance of a rate limit, in seconds of its rate. */
 const SAVED_SECONDS = 0.2;
-/** Earlier calls can give back what they have taken from a rate, until their timeout. */
+/** Slack for refunds: an earlier call can return its tokens to a rate limiter until it times out. */
 const REFUNDED_SECONDS = 1;
 
 /** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
@@ -73,7 +73,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
     points.some((point) => textOf(point.limits) === found),
     () => `a member lists ${found}`,
   );
-  // The usage includes a part of an entry that is applied in steps.
+  // Skip the usage check after a concurrent multi-key write, because the usage may count only a part of it.
   if (
     model.history.changes.some(
       ({ modRevision }, at, all) =>
@@ -90,7 +90,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
   }
 }
 
-/** Sends puts or gets to one member at once. They race for the quotas, and must not pass faster than a rate allows (Q3). */
+/** Sends puts or gets to one member at once. They race for the quotas, and must not pass faster than a rate allows (rule Q3). */
 export async function burst(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random, timeline, settings } = tenant.cluster;
@@ -114,12 +114,13 @@ export async function burst(tenant: Tenant): Promise<void> {
   );
   const passed = operations.filter((_, n) => answers[n] instanceof Fields);
   const points = model.pointsFrom(index);
-  // A call takes nothing from a rate if its member expects to refuse it. A clock that jumps back can revive its token.
+  // Skip if a call may have been uncharged: members do not charge calls that they expect to deny, and a clock jump can
+  // make an expired token valid again.
   const isCharged = points.every(
     (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
   );
   if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
-  // A call that has passed one rate, and is refused by another, gives its share back.
+  // With several rate limits, a call that one refuses returns the tokens that it took from another.
   const mayRefund = points.some(({ limits }) => limits.filter(isEnforcedRate).length > 1);
   const seconds = (timeline.nowUs - beganUs) / 1e6 + (mayRefund ? REFUNDED_SECONDS : 0);
   const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
@@ -135,7 +136,7 @@ export async function burst(tenant: Tenant): Promise<void> {
   }
 }
 
-/** Lists a prefix that has a rate of read bytes, twice at one member. The second list must wait until the first is paid for (Q3). */
+/** Checks a limit on read bytes: of two range reads, the second must wait until the rate covers the first (rule Q3). */
 export async function listTwice(root: DirectClient): Promise<void> {
   const { timeline, checks, settings } = root.cluster;
   const { model } = checks.stateMachine;

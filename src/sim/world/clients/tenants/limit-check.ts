@@ -1,4 +1,4 @@
-/** A limit refuses only the calls that it covers, and no write exceeds a quota (Q1, Q2). */
+/** Checks that a limit refuses only the calls that it covers, and that no write exceeds a quota (rules Q1, Q2). */
 import { keysWithPrefix } from "../../../../engine/kv/key-range.ts";
 import { QUOTAS, type Limit, type Quota } from "../../../../engine/kv/limits.ts";
 import type { LogIndex, Term } from "../../../../engine/raft/entry.ts";
@@ -32,7 +32,7 @@ export function usageAt({ history }: StoreModel, prefix: string, quota: Quota, r
 export class LimitCheck {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
-  /** A leader that knew the limit, and the end of its log then. It has accepted the entries before that without counting them. */
+  /** The leader's term and last index when it was first seen to know each limit. Earlier entries were admitted unchecked. */
   readonly #known = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
   constructor(cluster: SimCluster) {
@@ -70,7 +70,7 @@ export class LimitCheck {
     };
   }
 
-  /** A prefix can be above its quota when that is set. A write that adds nothing at some point of its call is then admitted. */
+  /** Checks that an admitted write stays within the quota, or adds nothing to a prefix that already exceeded it. */
   #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelPoint[]): void {
     if (this.#comparesUngatedPut(entry, points[0]?.index ?? 0)) return;
     for (const quota of QUOTAS) {
@@ -87,7 +87,10 @@ export class LimitCheck {
     }
   }
 
-  /** Some simulated clients propose their puts directly, so the leader's gate cannot know that they will change a comparison. */
+  /**
+   * Returns whether a put that bypassed the leader's quota check may have changed the entry's comparisons. Only
+   * simulated clients propose such puts.
+   */
   #comparesUngatedPut(entry: ModelEntry, after: LogIndex): boolean {
     const { compared } = possibleEffect(entry.command);
     return this.#model.entries.some(

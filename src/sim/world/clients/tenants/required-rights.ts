@@ -8,7 +8,7 @@ import { Fields, type EtcdRequest } from "../etcd-messages.ts";
 
 const ROOT: readonly Right[] = [{ kind: "role", name: "root" }];
 
-/** Methods without a row are for root. */
+/** The permissions that each method needs. Unlisted methods need the root role. */
 const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = {
   AuthStatus: () => [],
   LeaseGrant: () => [],
@@ -38,7 +38,7 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
   },
 };
 
-/** A member checks these calls with the state that it has applied. */
+/** The methods that a member authorizes against its local state, which may be stale. */
 const LOCAL = /\/(Alarm|Defragment|Get|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
 
 export function requiredRights({ method, body, operation }: EtcdRequest): readonly Right[] {

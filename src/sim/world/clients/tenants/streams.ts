@@ -28,7 +28,7 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
       : { method: "Watch/Watch", body: creation(0, { ...OPTIONS, range }, 0) };
   const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
   let isOpen = false;
-  // An open stream outlives its token, but not its user's password.
+  // An open stream survives the expiry of its token, but not a change of its user's password.
   const mayGoOn = (point: ModelPoint): boolean =>
     verdictAt(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
     "allowed";

@@ -13,7 +13,7 @@ export interface Session extends Login {
 }
 
 export class TenantCall implements Caller {
-  /** No other call has it, so the author of an entry identifies its call. */
+  /** A unique client address, so that a log entry's author identifies this call. */
   readonly address: string;
   readonly token: string | null;
   readonly session: Session | null;

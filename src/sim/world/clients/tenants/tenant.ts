@@ -46,7 +46,10 @@ export class Tenant extends DirectClient {
     this.needsLogin = false;
   }
 
-  /** Resolves to null also after a justified refusal for a lack of rights. The caller judges any other answer. */
+  /**
+   * Makes a call and checks its authorization and limits. Resolves to null if there is no answer, or access is rightly
+   * denied.
+   */
   override async call(
     asked: EtcdRequest,
     detail: object,
@@ -62,7 +65,7 @@ export class Tenant extends DirectClient {
     if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
     const found = verdictIn(error ?? "");
     const points = this.model.pointsFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
-    // The services of raft.proto ask a caller without a token for the user that the method needs.
+    // Without a token, raft.proto methods answer "needs the user root" where etcd's answer "user name is empty".
     const lacksToken = call.token === null && error?.includes("needs the user root") === true;
     if (method === "Auth/AuthStatus" && call.token === null) return answer;
     // etcd checks a transaction key by key, so one without keys needs no login.
@@ -76,7 +79,8 @@ export class Tenant extends DirectClient {
     }
     call.judge(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
     for (const { command } of own) {
-      // A waiter that loses its rights has entered the queue before, and its server removes it.
+      // A Lock or Campaign call that loses its rights while it waits still has log entries: its key's creation and
+      // removal.
       if (/\/(Lock|Campaign)$/.test(method) && (found !== "allowed" || command !== own[0]?.command)) continue;
       const user = command.author?.split(" ")[1];
       const isNamed =

@@ -17,7 +17,7 @@ import { openStream } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
 
-/** Root pauses so many times as long as a tenant. */
+/** The factor by which root's pauses are longer than a tenant's. */
 const ROOT_PAUSES = 2;
 const USERS = ["ann", "bob"] as const;
 /** Each user begins with the role of the same name. */
@@ -29,7 +29,7 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 ];
 
 const UNKNOWN_MEMBER = 999;
-/** Only the rights of these calls are judged. They change nothing. */
+/** Calls that change nothing, and of which only the authorization is checked. */
 const PROBES: readonly [EtcdRequest, ...EtcdRequest[]] = [
   request("Cluster/MemberList"),
   request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
