@@ -131,7 +131,7 @@ export async function readBumpedBackup(
 }
 
 /**
- * Unless `bump` is 0, adds it to the revision, and compacts all revisions before that (B2). If the revision gets too high, disposes
+ * Unless `bump` is 0, adds it to the revision, and compacts all revisions before that. If the revision gets too high, disposes
  * of the backup and rejects with RaftKvError "invalidArgument".
  */
 export async function bumpRevision<B extends Pick<Backup, "state"> & AsyncDisposable>(

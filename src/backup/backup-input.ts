@@ -21,7 +21,7 @@ export async function inputFile(file: string): Promise<InputFile> {
 export async function spool(chunks: AsyncIterable<Uint8Array>, directory: string): Promise<InputFile> {
   const path = `${directory}/raftkv-snapshot-${randomUUID().slice(0, 8)}.tmp`;
   const remove = (): Promise<void> => rm(path, { force: true });
-  // It has the key that signs tokens.
+  // Only the owner may read the file, because a snapshot contains the key that signs tokens.
   await using file = await open(path, "ax", 0o600);
   try {
     for await (const chunk of chunks) await file.appendFile(chunk);

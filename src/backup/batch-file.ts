@@ -19,7 +19,7 @@ export class BatchFile<Item> implements AsyncDisposable {
     this.#file = file;
   }
 
-  /** The file has keys or values, so it loses its name at once: not even a killed command leaves it behind. */
+  /** Creates the file and unlinks it at once, so that even a killed command leaves no keys or values on disk. */
   static async create<Item>(directory: string): Promise<BatchFile<Item>> {
     const path = `${directory}/raftkv-batches-${randomUUID().slice(0, 8)}.tmp`;
     const file = await open(path, "ax+", 0o600);

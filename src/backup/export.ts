@@ -20,7 +20,7 @@ export async function* exportLines(
   range: KeyRange = ALL_KEYS,
 ): AsyncGenerator<string> {
   const file = await spool(chunks, directory);
-  // The file stays readable when it is removed.
+  // The open file stays readable after it is unlinked.
   await using keys = await openPresentKeys(new OsFileSystem(), file.path, directory).finally(() =>
     file[Symbol.asyncDispose](),
   );
@@ -54,7 +54,10 @@ function lineOf({ leases }: RevisionStore, { key, value, lease }: PresentKey): s
   return formatLine({ key, value, ttl: leases.get(lease)?.ttlSeconds ?? null });
 }
 
-/** The TTL of a key whose lease has ended since, so that its time is no longer known. An import must not make the key permanent. */
+/**
+ * The TTL exported for a key whose lease has since ended and is unknown. Without a TTL, an import would make the key
+ * permanent.
+ */
 const ENDED_LEASE_TTL = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */

@@ -2,7 +2,7 @@
  * Keeps the garbage of a command small while data flows through it. The runtime rarely runs a full collection on a small heap, so
  * pages and chunks that are no longer used would take 100 MB and more.
  *
- * Commands cannot use the settings of members for this. Those need a second start of the process, which closes inherited
+ * Commands cannot use the servers' garbage collector settings for this. Those need a second start of the process, which closes inherited
  * descriptors, such as that of `raftkv import <(zcat data.jsonl.gz)`.
  */
 

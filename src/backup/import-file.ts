@@ -12,7 +12,7 @@ import { JsonCursor } from "./json-cursor.ts";
 import { readLines } from "./json-lines.ts";
 import { contentOf, type Line } from "./records.ts";
 
-/** Enough to see the first field of an object. */
+/** How many bytes are peeked to detect the format: enough for the first field of an object. */
 const HEAD_BYTES = 128;
 const ETCD_RESPONSE = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const ARRAY_OR_INDENTED = /^\s*(?:\[|\{\s*\n)/;

@@ -14,9 +14,9 @@ interface Clients {
 
 /** Lines that one call writes. */
 interface LineBatch {
-  /** Text without a lease goes in PutMany, which is faster than a transaction. */
+  /** Whether all lines are text without a lease. They can then use PutMany, which is faster than a transaction. */
   readonly isPlain: boolean;
-  /** All keys get one new lease; null: none. */
+  /** The TTL of the one new lease that all keys of the batch share; null for no lease. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
   readonly lines: Line[];
@@ -27,7 +27,7 @@ interface LineBatch {
 const MAX_BATCH_BYTES = 256 * 1024;
 
 const MAX_PLAIN_LINES = 1024;
-/** The answer to a transaction has at most 15 bytes for each put. It must be short enough to be remembered, or a change of leaders could lose it. */
+/** Keeps a transaction's response (up to 15 bytes per put) small enough to be cached for a retry after a leader change. */
 const MAX_TRANSACTION_LINES = MAX_ANSWER_BYTES / 16;
 
 const MAX_IN_FLIGHT = 4;
@@ -59,7 +59,7 @@ export async function importLines(
       if (!(error instanceof RaftKvError) || error.code !== "invalidArgument" || first === undefined)
         throw error;
       if (second === undefined) throw new LineError(first, error.message);
-      // The cluster may have lower limits than the defaults. Otherwise this finds the line that it refuses.
+      // Split the batch, to fit a cluster with lower limits or to isolate the line that it refuses.
       await put(lines.slice(0, lines.length >> 1), isPlain);
       await put(lines.slice(lines.length >> 1), isPlain);
     }
@@ -131,7 +131,7 @@ async function whileOverloaded(call: () => Promise<void>, timeoutMs: number): Pr
   }
 }
 
-/** Writes lines that have the same TTL, all or none. A single line is a put of etcd, so only that limit refuses a line. */
+/** Writes lines with the same TTL atomically. A single line is sent as a plain Put, so only Put's size limit applies to it. */
 async function putLines(
   lines: readonly Line[],
   isPlain: boolean,
@@ -141,7 +141,7 @@ async function putLines(
     return void (await frontend.call("PutMany", { writes: lines.map(encodeWrite) }));
   const ttl = lines[0]?.ttl ?? null;
   const lease = ttl === null ? {} : { lease: (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID };
-  // A transaction sets each key once.
+  // Keep only the last value of each key, because a transaction rejects duplicate keys.
   const values = new Map(lines.map(({ key, value }) => [key, value]));
   const puts = Array.from(values, ([key, value]) => ({
     key: Buffer.from(key, "latin1"),
@@ -149,7 +149,7 @@ async function putLines(
     ...lease,
   }));
   const [first] = puts;
-  // The largest put does not fit into a transaction.
+  // Send a single key as a Put, because the largest allowed value does not fit in a transaction.
   if (first !== undefined && puts.length === 1) await etcd.call("KV/Put", first);
   else await etcd.call("KV/Txn", { success: puts.map((put) => ({ request_put: put })) });
 }

@@ -47,7 +47,7 @@ export class Fault {
   }
 }
 
-/** For `catch`: throws anything but a RaftKvError. */
+/** Converts a caught RaftKvError to a `Fault`, and rethrows any other error. */
 export function faultOf(error: unknown): Fault {
   if (!(error instanceof RaftKvError)) throw error;
   return new Fault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
@@ -68,7 +68,7 @@ export type FileContent =
       readonly kind: "snapshot";
       readonly position: SnapshotPosition;
       readonly keys: number | null;
-      /** Only a backup has these two. */
+      /** `format` and `revision` are set only for a backup file. */
       readonly format?: "etcd" | "RaftKV";
       readonly revision?: number;
       /** The users of a backup who could not log in to etcd; absent if there are none. */
@@ -93,7 +93,7 @@ interface InspectedStep {
 }
 
 export interface LogInspection {
-  /** Those before the first damage. */
+  /** The entries before the first damage. */
   readonly entries: readonly InspectedEntry[];
   /** null if the file is not damaged. Begins with the path. */
   readonly damage: Fault | null;
@@ -101,7 +101,7 @@ export interface LogInspection {
 
 /** What a start of the server would do. */
 export type StartOutcome =
-  /** It succeeds, after the repairs, one line for each. */
+  /** The server would start after these repairs, described in one line each. */
   | { readonly kind: "starts"; readonly repairs: readonly string[] }
   | { readonly kind: "refuses"; readonly why: Fault }
   | { readonly kind: "running" };
@@ -135,7 +135,8 @@ export async function inspectServer(
     const lastEntry = isRunning ? null : await lastEntryOf(fs, stateDir, serverId).catch(nullIfExpected);
     const inspection = { serverId, files, start, lastEntry };
     if (attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
-    // The process table does not show members with etcd's flags, or in containers.
+    // A changed state file also means a running server: the process table misses members in containers or with etcd's
+    // flags.
     if (!isRunning && before.equals(await readState())) return inspection;
   }
 }
@@ -168,7 +169,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
   try {
     const bytes = await readNamed(fs, path);
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
-    // One file does not tell which writes were repeats, so all are shown.
+    // All writes are shown, because one file is not enough to identify duplicate retries.
     if (isFormat1LogFile(basename(path)))
       scanFormat1LogFile(path, bytes, (entry) => add(convertEntry(entry, { admit: () => true })));
     else scanLogFile(path, bytes, add);
@@ -191,7 +192,7 @@ function inspectEntry({ index, term, payload }: Entry): InspectedEntry {
   }
 }
 
-/** People send what is printed to others. */
+/** Redacts password hashes and token keys, because users share this output. */
 function withoutSecrets(command: Command): Command | InspectedStep {
   if (command.kind === "standby") {
     const { items, users } = command.step;
@@ -204,7 +205,7 @@ function withoutSecrets(command: Command): Command | InspectedStep {
   return hasPassword ? { ...command, change: { ...change, passwordHash: HIDDEN } } : command;
 }
 
-/** A malformed item is no damage of the log: its step was refused. */
+/** Decodes the items of a standby's step. A malformed item is shown, not treated as log damage: the step was refused. */
 function inspectItems(items: Buffer): readonly object[] {
   try {
     return Array.from(itemsIn(items), (item) => {
@@ -265,7 +266,7 @@ async function inspectFiles(
 export interface Checkpoint {
   readonly path: string;
   readonly numbers: readonly number[];
-  /** By number. Empty if the checkpoint is damaged. */
+  /** The segments by segment number. Empty if the checkpoint is damaged. */
   readonly segments: ReadonlyMap<number, SegmentInfo>;
 }
 
@@ -299,21 +300,21 @@ export function inspectCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promi
     try {
       const opened = await loadCheckpoint(fs, dirname(path), content, numbers, -1);
       try {
-        // A lost value that was moved is in a file with the right checksum.
+        // Check every value: one that was damaged and then copied to a new segment passes that file's checksum.
         content.state.store.segments.readAll();
       } finally {
         await closeSegments(opened);
       }
       return { kind: "snapshot", position, keys: content.state.store.size };
     } catch (error) {
-      // The damage is reported with the file that has it.
+      // If a segment file is damaged, report that file and not the checkpoint.
       if ((await inspectSegments(fs, checkpoint)).every(({ damage }) => damage === null)) throw error;
       return { kind: "snapshot", position, keys: null };
     }
   });
 }
 
-/** Checks the files of a checkpoint's segments, a piece at a time. Leaves out those that a running server has collected since. */
+/** Checks the files of a checkpoint's segments, a chunk at a time. Leaves out those that a running server has collected since. */
 export async function inspectSegments(
   fs: FileSystem,
   { path, segments }: Checkpoint,
@@ -337,7 +338,7 @@ export async function inspectSegments(
 }
 
 function inspectFormat1LogFile(path: string, bytes: Buffer): FileContent {
-  // Whether a crash can have left it so is for predictStart to say.
+  // Show an unfinished file as empty. `predictStart` decides whether a crash explains it.
   if (isUnfinished(bytes)) return { kind: "log", firstIndex: 1, lastIndex: 0 };
   const { header, last } = scanFormat1LogFile(path, bytes, () => {});
   return { kind: "log", firstIndex: header.firstIndex, lastIndex: last.index };

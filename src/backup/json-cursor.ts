@@ -9,7 +9,7 @@ export class JsonCursor {
   #bytes: Buffer = Buffer.alloc(0);
   #at = 0;
   #line = 1;
-  /** Within the value that is being read. */
+  /** The nesting depth within the value that is being read. */
   #depth = 0;
   #isInString = false;
   #isEscaped = false;

@@ -12,7 +12,7 @@ type Pages<Item> = AsyncIterable<readonly Item[]>;
 const RUN_BYTES = 4 * 1024 * 1024;
 /** A merge holds about two pages for each run. */
 const PAGE_BYTES = 16 * 1024;
-/** About what an item takes in memory beside its key. */
+/** The estimated memory of an item, excluding its key. */
 const ITEM_BYTES = 128;
 
 /** Yields the last item of each key, in the order of the keys. Sorted runs are written to `file`, and then merged. */

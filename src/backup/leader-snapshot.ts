@@ -12,14 +12,14 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;
 
-/** Longer than an election with etcd's timeouts. */
+/** How long to wait for a leader before a leaderless snapshot. It exceeds an election with etcd's default timeouts. */
 const ELECTION_MS = 3000;
 
 /** A snapshot that a server took on request. */
 export interface LeaderSnapshot extends Disposable {
-  /** Of the leader, or without one of the server that took the snapshot. */
+  /** The id of the leader or, without a leader, of the server that took the snapshot. */
   readonly serverId: number;
-  /** Whether it holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
+  /** Whether the snapshot holds every write that was acknowledged before the request. Otherwise it holds what its server had applied. */
   readonly isConfirmed: boolean;
   readonly info: SnapshotInfo;
   /**
@@ -30,8 +30,8 @@ export interface LeaderSnapshot extends Disposable {
 }
 
 /**
- * Has the member that the command calls take a snapshot, or else the leader behind the frontend. `timeoutMs` limits the wait for a leader, and each call. Rejects with the
- * RaftKvErrors of FrontendClient and RpcClient. With `needsLeader` false, a cluster that elects no leader gives a snapshot, too.
+ * Requests a snapshot from the addressed member, or from the leader behind a frontend. `timeoutMs` limits the wait for
+ * a leader, and each call. With `needsLeader` false, it also works without a leader. Rejects with RaftKvError.
  */
 export async function takeLeaderSnapshot(
   frontend: FrontendClient,
@@ -46,7 +46,7 @@ export async function takeLeaderSnapshot(
     const leader = cluster.members.find(({ id }) => id === leaderId);
     const withoutLeader = leader === undefined && performance.now() > leaderlessMs;
     const server = withoutLeader ? mostAdvanced(cluster) : leader;
-    // The port of the leader may be closed to clients.
+    // Use the member that was addressed, because the leader's port may be closed to clients.
     const anyServer = cluster.memberId !== undefined;
     const source = server !== undefined && anyServer ? { ...server, address: frontend.address } : server;
     const snapshot =

@@ -26,14 +26,14 @@ import { isDeadRecord, keyRecords } from "./key-records.ts";
 export interface PresentKey {
   readonly key: ByteString;
   readonly lease: LeaseId;
-  /** Is read when it is used. Throws RaftKvError "corruption" or "io". */
+  /** The value, read lazily from the file. Access can throw RaftKvError "corruption" or "io". */
   readonly value: ByteString;
 }
 
 export interface PresentKeys extends AsyncDisposable {
-  /** Its store has the leases, but may lack the keys. */
+  /** The snapshot's metadata. Its store has the leases, but may lack the keys. */
   readonly content: SnapshotContent;
-  /** Rejects with RaftKvError. */
+  /** Yields the keys of `range` in sorted pages. Rejects with RaftKvError. */
   pages(range: KeyRange): AsyncIterable<Iterable<PresentKey>> | Iterable<Iterable<PresentKey>>;
 }
 
@@ -41,7 +41,7 @@ export interface PresentKeys extends AsyncDisposable {
 interface Location {
   readonly key: ByteString;
   readonly lease: LeaseId;
-  /** null: the version is a deletion. */
+  /** The value's file offset; null if the version is a deletion. */
   readonly offset: number | null;
   readonly length: number;
   readonly checksum: number;
@@ -68,7 +68,7 @@ export async function openPresentKeys(fs: FileSystem, path: string, directory: s
         }
       } catch (error) {
         if (isSorted || !(error instanceof Error && "syscall" in error)) throw error;
-        // The directory is full or read-only. The index needs only memory.
+        // The temporary directory is full or read-only, so fall back to an in-memory index.
         await using indexed = await openIndexed(fs, path);
         yield* indexed.pages(range);
       }
@@ -78,14 +78,14 @@ export async function openPresentKeys(fs: FileSystem, path: string, directory: s
   };
 }
 
-/** Reads no values. Rejects with RaftKvError. */
+/** Counts the keys without reading values. Rejects with RaftKvError. */
 export async function countKeys(keys: PresentKeys): Promise<number> {
   let count = 0;
   for await (const page of keys.pages(ALL_KEYS)) for (const _ of page) count += 1;
   return count;
 }
 
-/** Loads a snapshot whole. Those of the first releases have no segments, and can only be read so. */
+/** Loads a snapshot with a full in-memory index. Snapshots of the first releases have no segments, and need this. */
 async function openIndexed(fs: FileSystem, path: string): Promise<PresentKeys> {
   const backup = await readBackupFile(fs, path);
   const { store } = backup.state;
@@ -112,7 +112,7 @@ async function* locationsIn(
       const page: Location[] = [];
       for (const { head, key } of records) {
         const { lease, version, valueLength: length, valueChecksum: checksum } = head;
-        // Stamps and staged parts have no key.
+        // Skip records without a key: they are timestamps, or staged parts of a standby's step.
         if (key !== "" && !isDeadRecord(info, record) && isInRange(key, range))
           page.push({ key, lease, offset: version === 0 ? null : offset, length, checksum });
         record += 1;

@@ -14,7 +14,7 @@ import { describeFormat } from "../engine/storage/refusal.ts";
 import { printable } from "../base/observability/printable.ts";
 
 export interface LineContent extends Write {
-  /** null: the key has no lease. */
+  /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
   /** What the record has that cannot be imported: etcd does not export the time of a lease, and keys have no flags. */
   readonly dropped?: "lease" | "flags";
@@ -22,9 +22,9 @@ export interface LineContent extends Write {
 
 /** Where a record begins. */
 export interface RecordPlace {
-  /** The line, from 1. */
+  /** The line number, starting at 1. */
   readonly number: number;
-  /** For a record in an array, such as "kvs[7]". etcdctl writes all records on one line. */
+  /** The position in an array, such as "kvs[7]". It is needed because etcdctl writes all records on one line. */
   readonly path?: string;
 }
 
@@ -40,15 +40,15 @@ export class LineError extends RaftKvError {
   }
 }
 
-/** Room for the largest key and value that can be configured, even if every byte is escaped. */
+/** Large enough for the largest key and value that can be configured, even if every byte is escaped. */
 export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
-/** Records of this format do not name it. A later one must, in the field "format" of its first line. */
+/** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
 const FORMAT = 1;
 const MAX_SHOWN_LENGTH = 60;
 const BYTES = 'a string or {"base64":"…"}';
 
-/** It skips a byte order mark. */
+/** This decoder skips a byte order mark. */
 const decoder = new TextDecoder("utf-8", { fatal: true });
 
 type Fields = Readonly<Record<string, unknown>>;
@@ -65,7 +65,7 @@ export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
   }
 }
 
-/** Throws LineError, which names the bad field. */
+/** Converts a record of any supported format. Throws LineError, which names the bad field. */
 export function contentOf(record: unknown, place: RecordPlace): LineContent {
   if (typeof record !== "object" || record === null || Array.isArray(record)) {
     throw new LineError(place, 'it is not of the form {"key":"…","value":"…"}');
@@ -74,7 +74,7 @@ export function contentOf(record: unknown, place: RecordPlace): LineContent {
   if ("mod_revision" in fields || "create_revision" in fields) return fromEtcd(fields, place);
   if ("flags" in fields) return fromConsul(fields, place);
   if (place.path === undefined) return fromRaftKv(fields, place);
-  // "test" is text, and also base64.
+  // The encoding cannot be guessed: "test" is valid both as text and as base64.
   const why = 'without "mod_revision" (etcd) or "flags" (Consul), it is unknown whether "value" is base64';
   throw new LineError(place, `${why}. If it is text, write one record on each line, as jq -c '.[]' does`);
 }

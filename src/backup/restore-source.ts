@@ -1,4 +1,4 @@
-/** What every way of restoring reads: a snapshot file, or a point of an archive. */
+/** The input of a restore: a snapshot file, or a point of an archive. */
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import type { ImportProgress } from "../etcd-files/import.ts";
@@ -14,23 +14,23 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 export interface ArchiveSource {
   /** Called only if there is something to restore: a member that has data must start without the archive. */
   readonly open: (signal?: AbortSignal) => Promise<ObjectStore>;
-  /** See chooseCluster. */
+  /** The history that --from-cluster selects; null to choose automatically. */
   readonly clusterId: string | null;
-  /** null: the latest state. */
+  /** The point to restore; null for the latest state. */
   readonly point: ArchivePoint | null;
 }
 
 export interface RestoreSource extends AsyncDisposable {
   readonly info: Pick<SnapshotInfo, "position">;
   readonly state: KvState;
-  /** Equal for equal states, also at other members (B2). */
+  /** Identifies the restored state. Members that restore the same state compute the same name. */
   readonly name: string;
   /** Where the state is in its archive, before a bump; null for a file. */
   readonly archived: (Mark & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
 }
 
-/** Rejects as readBumpedBackup. */
+/** Opens a snapshot file for a restore, and adds `bump` to its revision. Rejects with RaftKvError. */
 export async function openSnapshotSource(
   fs: FileSystem,
   path: string,
@@ -42,7 +42,7 @@ export async function openSnapshotSource(
   return { ...backup, name, archived: null, warnings: [] };
 }
 
-/** Rejects as openArchivedState and bumpRevision. */
+/** Restores a point of an archive, and adds `bump` to its revision. Rejects with RaftKvError. */
 export async function openArchiveSource(
   { open, clusterId, point }: ArchiveSource,
   bump: number,

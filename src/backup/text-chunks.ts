@@ -1,9 +1,9 @@
 import { countGarbage } from "./garbage.ts";
 
-/** What a pipe holds. */
+/** The size of an output chunk, which matches the capacity of a pipe. */
 const CHUNK_LENGTH = 65_536;
 
-/** Output that is made while it is written, such as lines. No part is made before the earlier chunks are taken. */
+/** Lazily generated output, such as lines. A part is generated only after the earlier chunks were consumed. */
 export type TextParts = AsyncIterable<string> | Iterable<string>;
 
 /** Joins the parts into chunks, because a write costs more than a line. If `parts` throws, the text before the error comes first. */

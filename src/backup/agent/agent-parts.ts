@@ -4,17 +4,17 @@ import type { Sources } from "./sources.ts";
 import type { TidyParts } from "./tidying.ts";
 
 export interface AgentParts extends ProofParts, TidyParts {
-  /** Under which the cluster remembers the archive. */
+  /** The name under which the cluster records this archive's progress. */
   readonly name: string;
   /** For advised commands: the location of the archive, and the flags that open it. Default: the location of the store. */
   readonly archiveArguments?: readonly string[];
   readonly sources: Sources;
   readonly clock: Clock;
-  /** Random. */
+  /** A random id that distinguishes this agent from other agents. */
   readonly agentId: string;
-  /** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
+  /** The time between the starts of two uploads. A disaster loses the writes of this interval plus one upload. */
   readonly intervalMs: number;
   readonly listEveryMs: number;
-  /** Only tests change it. */
+  /** Overrides MIN_LOG_BYTES, for tests. */
   readonly minLogBytes?: number;
 }

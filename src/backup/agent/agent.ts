@@ -10,18 +10,18 @@ import type { AgentParts } from "./agent-parts.ts";
 const REFRESH_EVERY_MS = 5000;
 const SEARCH_PAUSE_MS = 200;
 const SEARCH_TIMEOUT_MS = 2000;
-/** A cluster that has just been started needs no warning. */
+/** Failures to find the cluster are not logged for this long, because it may still be starting. */
 const QUIET_SEARCH_MS = 3000;
-/** How long the last writes may take when the agent stops. */
+/** The timeout for archiving the last writes when the agent stops. */
 const FLUSH_MS = 10_000;
 
 export class Agent {
   readonly #parts: AgentParts;
   readonly #condition: Condition;
-  /** The last one is that of the present cluster. The others still upload what they have read. */
+  /** The last backup belongs to the current cluster. Earlier backups are still uploading their queues. */
   readonly #backups = new Set<ClusterBackup>();
   readonly #refuted = new Set<string>();
-  /** The clusters that others have replaced, since the agent last returned to one. */
+  /** The ids of replaced clusters. Cleared when the agent returns to one of them. */
   readonly #left = new Set<string>();
   #stopped: Promise<void> | null = null;
 
@@ -40,7 +40,7 @@ export class Agent {
     }
   }
 
-  /** Resolves when the agent has found its cluster, or has not done so soon. */
+  /** Resolves when the agent has found its cluster, or after SEARCH_TIMEOUT_MS. */
   async untilFound(): Promise<void> {
     await this.#condition.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
   }
@@ -62,7 +62,7 @@ export class Agent {
     if (doubt) throw new RaftKvError("unavailable", `${this.#parts.store.location} ${doubt}`);
   }
 
-  /** Gives up at once. */
+  /** Aborts the agent without uploading queued entries. */
   end(): void {
     this.#condition.end();
     for (const backup of this.#backups) backup.end();
@@ -102,7 +102,10 @@ export class Agent {
     this.#backups.delete(backup);
   }
 
-  /** Resolves to the cluster with a leader at most addresses, or else to the first one; to null when the agent ends. */
+  /**
+   * Resolves to the id of the cluster that serves at a majority of the addresses, else of the first to answer; null if
+   * the agent ends.
+   */
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
@@ -141,7 +144,10 @@ export class Agent {
     }
   }
 
-  /** While all members are down, one stale name can lead to another cluster, which would then serve the agent for good (N2). */
+  /**
+   * Switches back to a former cluster that serves at a majority of the addresses again. While its members were down,
+   * one stale DNS name may have led the agent to another cluster.
+   */
   async #returnIfBack(): Promise<void> {
     const given = this.#parts.sources.all.filter(({ isGiven }) => isGiven);
     const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, SEARCH_TIMEOUT_MS));

@@ -9,7 +9,7 @@ import type { Source } from "./sources.ts";
 
 const CHUNK_TIMEOUT_MS = 30_000;
 
-/** Yields a base. Throws as `downloadSnapshot`, and RaftKvError "unavailable" as soon as `isWanted` is false. */
+/** Yields the chunks of a base snapshot. Throws as `downloadSnapshot`, and RaftKvError "unavailable" as soon as `isWanted` is false. */
 export function baseChunks(
   source: Source,
   clusterId: string,
@@ -23,7 +23,10 @@ export function baseChunks(
   });
 }
 
-/** Returns a name that `unique` makes new. The same snapshot may be in the archive already, damaged or for another key, and no object is replaced. */
+/**
+ * Returns an object name for a base snapshot, salted with `unique`. Objects are never overwritten, and the archive may
+ * already have the same snapshot, damaged or encrypted with another key.
+ */
 export function baseNameOf(history: HistoryName, base: BaseReply, unique: string): Omit<BaseName, "kind"> {
   const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
   const checksum = base.checksum + checksumText(crc32(unique));

@@ -5,8 +5,8 @@
  *   upload   the queue (log-queue.ts)
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
  *   note     after each listing that the cluster is still quiet (quiet-notes.ts)
- *   tend     the folder: add bases and hashes
- *   prove    that it can be restored (prover.ts)
+ *   tend     the folder: add bases (full snapshots) and state hashes
+ *   prove    the archive with a test restore (prover.ts)
  *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
  *   report   to all members what is archived (reporting.ts)
  *
@@ -36,19 +36,19 @@ import type { AgentParts } from "./agent-parts.ts";
 import { drainQueue } from "./draining.ts";
 import { keepReporting, sendReport } from "./reporting.ts";
 
-/** A member syncs its segments for a base, and visits every key for a hash. */
+/** The timeout of TakeBase, which syncs the member's segments, and of ReadHash, which visits every key. */
 const LONG_CALL_MS = 600_000;
-/** No base is due for less log than this, however small the data is. */
+/** The minimum log size that triggers a new base snapshot, however small the data is. */
 const MIN_LOG_BYTES = 1024 * 1024;
 /** How long a base or a hash waits for the reader to find a follower. */
 const FOLLOWER_MS = 300;
-/** While writes arrive, a hash is stored so often, unless hashing would take more than HASH_SHARE of a member's time. */
+/** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
 const HASH_SHARE = 1 / 200;
 const LAST_HASH_MS = 1000;
-/** An agent that stops gives up a cluster that has not served for so long. */
+/** The cluster counts as unreachable if no member has served the log for this long. */
 const SILENCE_MS = 1000;
-/** For so long, an agent waits for its first proof before it says how far the archive reaches. */
+/** How long a new agent waits for its first test restore before its progress reports count. */
 const UNSURE_MS = 3000;
 
 export class ClusterBackup {
@@ -64,16 +64,16 @@ export class ClusterBackup {
   readonly #listing: FailureLog;
   readonly #tending: FailureLog;
   readonly #startMs: number;
-  /** It has a branch once the archive is listed. */
+  /** The history being archived. Its `branch` is set after the first listing. */
   #history: HistoryName;
-  /** The name of the newest base from which the log leads to the queue. */
+  /** The name of the newest base snapshot whose archived log continues without a gap up to the queue. */
   #base: string | null = null;
-  /** Without such a base: the last entry that the folder can restore. */
+  /** The last entry that the folder can restore while `#base` is null. */
   #restorableIndex: LogIndex = 0;
-  /** A base at this entry or later connects to the queue. */
+  /** The index after which the log was read without a gap. A usable base snapshot must not be older. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
-  /** The folder is listed early when the queue has uploaded so much. */
+  /** The value of the queue's `uploadedBytes` that triggers an early listing of the folder. */
   #listAtBytes = 0;
   /** When the last complete listing began. */
   #listedMs = -Infinity;
@@ -121,7 +121,7 @@ export class ClusterBackup {
     return isUnconfirmed || (!this.#prover.hasVerdict && nowMs < this.#startMs + UNSURE_MS);
   }
 
-  /** What follows "The archive". null: nothing is wrong. */
+  /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
   get #fault(): string | null {
     if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
@@ -149,7 +149,7 @@ export class ClusterBackup {
     this.#reader.part(successor);
   }
 
-  /** Archives every write that was acknowledged before the call. Resolves to what follows the archive's name if that is not certain. */
+  /** Archives all writes acknowledged before the call. Resolves to null, or to text that says why some may be missing. */
   async finish(timeoutMs: number): Promise<string | null> {
     const { clock, wallMs } = this.#parts;
     const [reader, queue] = [this.#reader, this.#queue];
@@ -163,7 +163,7 @@ export class ClusterBackup {
     const [isRead, lastIndex] = [reader.caughtUpMs >= startMs, queue.nextIndex - 1];
     if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
     await until(() => queue.writtenIndex >= lastIndex);
-    // Objects may have been lost since the last listing.
+    // List again, because objects may have been lost since the last listing.
     this.#listFromMs = clock.nowMs();
     this.#condition.changed();
     const isArchived = (): boolean =>
@@ -202,7 +202,7 @@ export class ClusterBackup {
     await this.#condition.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
   }
 
-  /** Gives up at once. Uploads that have begun may still arrive. */
+  /** Aborts the backup. In-flight uploads may still complete. */
   end(): void {
     this.#condition.end();
   }
@@ -317,7 +317,7 @@ export class ClusterBackup {
     if (hasForeignPart(folder, reader.lineage))
       reader.follow(await currentState(await this.#source(), clusterId));
     if (hasForeignPart(folder, reader.lineage)) {
-      // The member that has just answered has the queued entries, and the next history gets them.
+      // Drop the queue: the member that just answered has these entries, so the next history archives them.
       reader.continueAt(0, 0);
       return reader.part();
     }
@@ -340,7 +340,7 @@ export class ClusterBackup {
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    // The listing has compressed sizes, so a base is hardly due before this.
+    // Listed sizes are compressed and `uploadedBytes` is not, so a new base is unlikely to be due sooner.
     this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
     if (base === null || base !== this.#base) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
@@ -372,7 +372,7 @@ export class ClusterBackup {
         condition.changed();
         await condition.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
       } catch (error) {
-        // Log objects that no base leads to would take the space that the base needs.
+        // On a full disk, drop the queue: log objects without a base would use the space that the base needs.
         if (this.#base === null && (queue.isHeld ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
         if (!this.#isOver()) await condition.pause(this.#tending.failed(error));
       }
@@ -389,7 +389,7 @@ export class ClusterBackup {
     const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
     if (this.#runStart === 0) this.#gaps.beganHistory(index);
     if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
-    // A base that the log has not reached would hide the entries in between from an agent that restarts.
+    // Upload the log up to the base first. Otherwise a restarted agent resumes at the base and skips entries.
     queue.flushThrough(index);
     await this.#condition.until(() => queue.neededIndex > index || !isWanted());
     if (!isWanted())
@@ -403,7 +403,7 @@ export class ClusterBackup {
     this.#isBaseDue = false;
     this.#owesHash = true;
     queue.isHeld = false;
-    // The next listing must know the base as it was proven.
+    // List now, so that later listings detect a change to the base after its test restore.
     this.#listAtBytes = 0;
     this.#prover.request();
   }
@@ -476,7 +476,8 @@ export class ClusterBackup {
     };
     const { source, servedMs } = this.#reader;
     if (source === null) return;
-    // The last source may be lost with the majority, and the survivors compare their logs with the archive.
+    // If the source is silent, report to all members: after a loss of quorum, survivors compare their logs with the
+    // archive.
     const isUnserved = report.isUnsure && clock.nowMs() > servedMs + SILENCE_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }

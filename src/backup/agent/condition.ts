@@ -1,9 +1,9 @@
 import type { Clock } from "../../base/clock.ts";
 
-/** A longer timer would fire at once. */
+/** The longest timer delay. A larger value overflows and fires at once. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
-/** Lets the tasks of an agent wait for each other and for time. No wait outlasts `end`. */
+/** A condition variable with timeouts, for the tasks of an agent. `end` releases all waiters. */
 export class Condition {
   readonly clock: Clock;
   readonly #waiters = new Set<() => void>();
@@ -13,7 +13,7 @@ export class Condition {
     this.clock = clock;
   }
 
-  /** A method, because the answer changes across an await. */
+  /** Returns whether `end` was called. As a property, TypeScript would wrongly narrow it across an await. */
   hasEnded(): boolean {
     return this.#hasEnded;
   }

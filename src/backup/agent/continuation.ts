@@ -1,4 +1,4 @@
-/** Decides which history of an archive a cluster continues. Without proof, it begins a new one (K5). */
+/** Decides which archived history a cluster continues. If none provably matches, a new history begins (rule K5). */
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
@@ -18,11 +18,11 @@ const CALL_TIMEOUT_MS = 5000;
 const MAX_UNTIMED_ENTRIES = 32;
 
 export interface Continuation {
-  /** It has no objects if it is new. */
+  /** The history to append to. A new history has no objects. */
   readonly history: HistoryCatalogue;
-  /** To be stored before anything else. */
+  /** Notes that record where a new history branches off the existing ones. They must be stored first. */
   readonly origins: readonly Omit<OriginName, "timeMs">[];
-  /** Whether the load of a standby explains why the history is new. */
+  /** Whether the history is new because a standby has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
 }
 
@@ -33,7 +33,11 @@ export async function currentState(source: Source, clusterId: string): Promise<L
   throw new RaftKvError("unavailable", "the cluster has no leader");
 }
 
-/** `member` is from after the listing. The folders in `refuted` have the cluster's waypoints, but other entries. Rejects with RaftKvError. */
+/**
+ * Resolves to the history that the cluster continues, or to a new one. `member` must be read after `histories` was
+ * listed. Skips the folders in `refuted`, whose lineage samples match the cluster but whose entries do not. Rejects
+ * with RaftKvError.
+ */
 export async function findContinuation(
   histories: readonly HistoryCatalogue[],
   member: LogReply,
@@ -46,7 +50,7 @@ export async function findContinuation(
     .toSorted((a, b) => b.branch - a.branch);
   for (const history of own.filter((each) => !refuted.has(historyFolder(each))))
     if (await isContinued(history, member, sources)) return { history, origins: [] };
-  // A folder that has only its origin belongs to another agent that has just begun, or to one whose base has failed.
+  // Ignore folders with only an origin note: their agent has just started, or failed to store a base.
   const filled = histories.filter((each) => lastKnownIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
   const origins = filled.map((other): Omit<OriginName, "timeMs"> => {
@@ -60,7 +64,10 @@ export async function findContinuation(
   return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }
 
-/** Notes that a cluster still runs beside each later history, such as that of a drill. Resolves to all histories. Rejects as the store. */
+/**
+ * Records that this cluster is still running although later histories exist, such as from a restore drill. Resolves to
+ * all histories.
+ */
 export async function noteSurvival(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: HistoryCatalogue,
@@ -73,7 +80,7 @@ export async function noteSurvival(
     if (await isRunning())
       await writeNote(store, {
         kind: "origin",
-        // Every release that reads the origin of the other history must read this answer to it.
+        // Match the format of the other history's origin note, so that any release that reads one note reads both.
         ...noteFormat(originOf(other, own)?.format !== 1),
         clusterId,
         branch,
@@ -95,7 +102,10 @@ async function isContinued(history: HistoryCatalogue, member: LogReply, sources:
   return answers.includes(true);
 }
 
-/** An archive of release 0.3 has no waypoints. The time of its last command, to the millisecond, takes their place. */
+/**
+ * Resolves to whether the member's last command up to `index` has the time `timeMs`. This identifies the history in
+ * archives of release 0.3, which have no lineage samples.
+ */
 async function hasTimeOf(source: Source, clusterId: string, { index, timeMs }: Mark): Promise<boolean> {
   await currentState(source, clusterId);
   for (let from = index; from > Math.max(0, index - MAX_UNTIMED_ENTRIES); from--) {

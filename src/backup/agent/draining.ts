@@ -13,7 +13,7 @@ export interface DrainChecks {
   readonly isInCluster: () => Promise<boolean>;
 }
 
-/** Resolves when the queue is uploaded or needless, however long that takes, or when the waits end. */
+/** Resolves when the queue is uploaded or no longer needed, or when `condition` ends. There is no timeout. */
 export async function drainQueue(queue: LogQueue, condition: Condition, checks: DrainChecks): Promise<void> {
   const lacksWrites = (): boolean => queue.writtenIndex < queue.nextIndex - 1;
   const isDone = (): boolean =>

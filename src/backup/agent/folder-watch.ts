@@ -1,4 +1,7 @@
-/** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6), or that a restore needs a choice (K7). */
+/**
+ * Checks the listings of a history's folder for changes that invalidate the last test restore (rule K6), and for other
+ * histories that make a restore ambiguous (rule K7).
+ */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 import { MissingKey } from "../objects/encryption.ts";
@@ -11,12 +14,12 @@ import { choiceAdvice, exactId } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { noteSurvival } from "./continuation.ts";
 
-/** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
+/** How many new objects of each kind are opened. Size alone does not reveal an overwrite with another encryption key. */
 const SAMPLE = 3;
-/** Another agent counts as gone after so many listings without an object of its key. */
+/** An agent with another encryption key counts as gone after this many listings without a new object from it. */
 const RIVAL_LISTINGS = 3;
 
-/** Follows "The archive". */
+/** Completes the message "The archive …". */
 export const RIVAL =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
@@ -34,12 +37,12 @@ export class FolderWatch {
     this.#store = store;
   }
 
-  /** Whether objects arrive that the agent cannot open. They replace its own, which have the same names. */
+  /** Whether another agent is overwriting this agent's objects, using an encryption key that this agent lacks. */
   get hasRival(): boolean {
     return this.#listingsSinceRival < RIVAL_LISTINGS;
   }
 
-  /** Resolves to null if a volume was mounted that is not known to have this history. One with the agent's `base` is accepted. */
+  /** Lists the history's folder. Resolves to null if a newly mounted volume lacks `base` or has a diverging history. */
   async list(
     { clusterId, branch }: HistoryName,
     base: string | null,
@@ -81,7 +84,7 @@ export class FolderWatch {
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
   }
 
-  /** Finds out whether the cluster has begun empty in the place of another one, and whether a restore needs a choice. Rejects as the store. */
+  /** Checks whether this cluster started empty in place of an archived one, and whether a restore needs --from-cluster. */
   async lookAtOthers(
     parts: AgentParts,
     own: HistoryCatalogue,

@@ -1,18 +1,18 @@
-/** Decides which gaps of its history an agent reports, and describes them (K2). */
+/** Decides which gaps of its history an agent reports, and describes them (rule K2). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { markText, timeText } from "../archive/coverage-text.ts";
 
-/** A report names so many gaps, and counts the earlier ones. */
+/** A report names at most this many gaps, and counts the earlier ones. */
 const NAMED_GAPS = 3;
 /** The latest time that a Date can have. */
 const MAX_TIME_MS = 8.64e15;
 
-/** Another agent gets so long, beyond its interval, to upload the log between its first base and that of this agent. */
+/** The grace period, beyond one upload interval, for a concurrent agent to upload the log up to this agent's first base. */
 const OTHER_AGENT_MS = 3000;
 
-/** What the listings of one history have shown. */
+/** Tracks the gaps (unrestorable ranges) found in the listings of one history. */
 export class GapWatch {
   /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
   areKnown = false;
@@ -40,7 +40,10 @@ export class GapWatch {
     this.areKnown ||= hasBase;
   }
 
-  /** Returns the field of the agent's report. It takes a member's clock too, so that one clock which is ahead does not end the report. */
+  /**
+   * Returns the report's `gaps` field. Uses the earlier of the agent's and the member's time, so one fast clock expires
+   * no gap.
+   */
   report(memberTimeMs: number): { readonly gaps?: string } {
     const { wallMs, keepMs } = this.#parts;
     const gaps = gapsText(this.#gaps, Math.min(wallMs(), memberTimeMs), keepMs);
@@ -64,7 +67,7 @@ export function certainGaps(
 }
 
 /**
- * Returns what follows "The archive"; null if no gap reaches into the kept period. Older gaps do not count, because the removal of
+ * Returns text that completes "The archive …"; null if no gap reaches into the kept period. Older gaps do not count, because the removal of
  * expired objects leaves such gaps while it runs, and for as long as the storage refuses some deletes.
  */
 function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | null {
@@ -81,7 +84,7 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
   return `has ${count}: it cannot restore ${named}${others}. This report ends ${end}`;
 }
 
-/** The clocks may have jumped back within a gap. */
+/** Returns when a gap ends: the later of its two bounds, because the clocks may have jumped back within it. */
 function endMs({ after, before }: Gap): number {
   return before === null ? Infinity : Math.max(before.timeMs, after?.timeMs ?? 0);
 }

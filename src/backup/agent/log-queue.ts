@@ -1,4 +1,4 @@
-/** The entries between the members and the archive, and their upload. */
+/** Queues the log entries read from the members, and uploads them to the archive. */
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
@@ -9,10 +9,10 @@ import type { Condition } from "./condition.ts";
 import type { HistoryName, Trace } from "../archive/layout.ts";
 import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 
-/** These limits count the memory of the entries. Beyond the first one, the log waits at the members. */
+/** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
 const OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
-/** Entries that are no writes wait for the next write, unless they take this much. */
+/** Entries that are not user writes are uploaded with the next write, or once they reach this size. */
 const MAX_IDLE_BYTES = 2 * 1024 * 1024;
 const ENTRY_MEMORY_BYTES = 200;
 
@@ -33,7 +33,7 @@ interface Batch extends ReadEntries {
 export class LogQueue {
   /** The first entry that is not read yet. */
   nextIndex: LogIndex = 0;
-  /** Of all entries that were uploaded, before compression. */
+  /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
   /** Whether uploads wait for a base. */
   isHeld = false;
@@ -65,7 +65,7 @@ export class LogQueue {
     return (this.#batches.find(({ hasWrite }) => hasWrite)?.firstIndex ?? this.nextIndex) - 1;
   }
 
-  /** The entries begin at `nextIndex`. */
+  /** Appends entries, which must begin at `nextIndex`. */
   add(read: ReadEntries): void {
     const { entries } = read;
     const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_MEMORY_BYTES, 0);
@@ -83,13 +83,13 @@ export class LogQueue {
     [this.nextIndex, this.#batches, this.#bytes] = [index, [], 0];
   }
 
-  /** Has the entries up to `index` uploaded without a pause, also those that are no writes. */
+  /** Requests an immediate upload of all entries up to `index`, even if none is a user write. */
   flushThrough(index: LogIndex): void {
     this.#flushIndex = Math.max(this.#flushIndex, index);
     this.#condition.changed();
   }
 
-  /** Uploads until the waits end. */
+  /** Uploads queued entries until the backup ends. */
   async upload(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
     const condition = this.#condition;
     const isUrgent = (): boolean =>
@@ -132,7 +132,7 @@ export class LogQueue {
     this.uploadedBytes += bytes - entries.length * ENTRY_MEMORY_BYTES;
   }
 
-  /** Returns the first batches. If possible, the last of them has a revision. */
+  /** Returns the batches for the next log object, ending with a batch of known revision if possible. */
   #nextObject(): readonly Batch[] {
     let bytes = 0;
     const fitting = this.#batches.filter((batch) => (bytes += batch.bytes) - batch.bytes < OBJECT_BYTES);

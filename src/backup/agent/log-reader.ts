@@ -1,6 +1,9 @@
 /**
- * Reads the log of one cluster into the queue, from one member at a time: a follower, if one keeps up. A member that is cut off or
- * behind says so, and one that does not answer is overtaken by a call to the next one. Either takes less than half a second.
+ * Reads one cluster's log into the queue from one member at a time, preferably an up-to-date follower.
+ *
+ * Calls are hedged. Example: member 2 is asked at 0 ms, and should answer by 200 ms even without new entries. If it is
+ * still silent at 400 ms, member 3 is asked too, and the first answer is queued. A member that is partitioned or behind
+ * reports that, and is skipped.
  */
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -20,13 +23,13 @@ import { currentState } from "./continuation.ts";
 const WAIT_MS = 200;
 const OVERTAKE_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
-/** Between calls. Larger batches cost the member less. */
+/** The pause between ReadLog calls, because larger batches cost the member less. */
 const POLL_MS = 50;
 /** How long a leader, or a source that has failed, is not chosen over a working one. */
 const AVOID_MS = 5000;
-/** An election is not a failure, and a member that restarts may bring back an entry that the others lack. */
+/** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const PATIENCE_MS = 3000;
-/** For so long no member of the cluster must have served, before another cluster at its addresses counts. */
+/** How long all members must be silent before another cluster at their addresses counts as a replacement. */
 const REPLACED_MS = 500;
 
 export class LogReader {
@@ -35,15 +38,15 @@ export class LogReader {
   isAtLeader = false;
   /** When the last call began whose answer had every acknowledged write. */
   caughtUpMs = -Infinity;
-  /** The member's clock when that call arrived. Infinity: the member has not reported it. */
+  /** The member's wall-clock time for the call of `caughtUpMs`; Infinity if the member did not report it. */
   caughtUpTimeOfDayMs = Infinity;
-  /** When a source has last served; at first, the start. */
+  /** When a source last served the log. Initially the reader's start time. */
   servedMs: number;
   /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
   successor: string | null = null;
-  /** Whether only the running checksum has shown that. */
+  /** Whether the running checksum has revealed a diverging history although the lineage samples match. */
   isRefuted = false;
-  /** The history that is read, as far as any member has shown it. */
+  /** The most advanced lineage that any member has reported for this history. */
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
   /** The running checksum before the queue's next entry. 0: unknown. */
   #checksum = 0;
@@ -54,7 +57,7 @@ export class LogReader {
   readonly #failures: FailureLog;
   readonly #inFlight = new Set<Source>();
   readonly #avoidedMs = new WeakMap<Source, number>();
-  /** Those that no longer have the next entry. */
+  /** The sources that no longer have the next entry. */
   readonly #lacking = new Set<Source>();
   #lastError: unknown = null;
 
@@ -106,7 +109,7 @@ export class LogReader {
     return member.appliedIndex >= appliedIndex && this.#agreesWith(member);
   }
 
-  /** Ends the reading, because the cluster has another history, or another cluster has its addresses. */
+  /** Stops reading, because the cluster has another history, or another cluster has its addresses. */
   part(successor: string = this.#clusterId): void {
     this.successor ??= successor;
     this.#condition.changed();
@@ -117,7 +120,7 @@ export class LogReader {
     return waypointAt(waypoints, index) === waypointAt(this.lineage.waypoints, index);
   }
 
-  /** Reads until the waits end. */
+  /** Reads until the backup ends or the cluster is replaced. */
   async run(): Promise<void> {
     const condition = this.#condition;
     let source = this.#after(null);
@@ -138,7 +141,7 @@ export class LogReader {
     }
   }
 
-  /** Resolves without a reply if the source has not served in time. Its answer still counts when it comes. */
+  /** Reads from `source`, with a null reply after `OVERTAKE_MS`. Entries that arrive later are still queued. */
   async #overtakable(source: Source): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
     if (this.#inFlight.has(source)) return outcome;
@@ -172,7 +175,7 @@ export class LogReader {
           this.successor = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
-      // Only a member with a leader speaks for the cluster.
+      // A lower applied index proves a rollback only if the member is up to date with a leader.
       if (reply.isCurrent && reply.appliedIndex < knownIndex) this.part();
       if (!this.#agreesWith(reply) && !this.#agreesWith(await currentState(source, this.#clusterId)))
         this.part();
@@ -202,7 +205,7 @@ export class LogReader {
     if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
-    // A virtual machine that resumes with its memory writes other entries in the same term.
+    // Lineage alone misses a VM resumed from a memory snapshot, which writes different entries in the same term.
     this.isRefuted = runningChecksum !== 0 && runningChecksum !== checksum;
     if (this.isRefuted) return this.part();
     this.#checksum = checksum;

@@ -1,23 +1,23 @@
-/** Decides when an agent proves its archive (archive/proof.ts), and keeps the verdict. */
+/** Schedules the agent's test restores (archive/proof.ts), and keeps the last result. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Condition } from "./condition.ts";
 
-/** A proof of an intact archive is followed by a pause of so many times its duration, however often bases are stored. */
+/** After a successful test restore, the agent pauses for this multiple of its duration, even if new bases are stored. */
 const REST_FACTOR = 10;
 const FIRST_RETRY_MS = 1000;
 const LAST_RETRY_MS = 60_000;
-/** A proof counts as hanging when it is so late, beyond the rest that followed the last one. */
+/** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
 const OVERDUE_MS = 1_800_000;
 
 export interface ProofParts {
-  /** As `proveArchive`. */
+  /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
   readonly prove: (baseName: string) => Promise<string | null>;
   readonly proveEveryMs: number;
   readonly log: Logger;
 }
 
-/** The archive that is proven. */
+/** The archive under test. */
 interface Subject {
   /** Resolves to the name of the newest base, when the archive has a recent hash; to null if the agent ends. */
   prepare(): Promise<string | null>;
@@ -25,13 +25,13 @@ interface Subject {
 }
 
 export class Prover {
-  /** Why the last proof has found the archive unusable. null: it has not. */
+  /** The damage that the last test restore found, or null. */
   damage: string | null = null;
-  /** When the last proof began that has succeeded. */
+  /** When the last successful test restore began. */
   provenMs: number | null = null;
   readonly #parts: ProofParts;
   readonly #condition: Condition;
-  /** Why the last proof could not be made. */
+  /** Why the last test restore could not run. */
   #obstacle: string | null = null;
   #isDue = false;
   /** When an object was last seen to be altered or unreadable. */
@@ -48,7 +48,7 @@ export class Prover {
     return (this.provenMs ?? this.damage ?? this.#obstacle) !== null;
   }
 
-  /** What follows "The archive". null: it is proven. */
+  /** The current problem, as text that completes "The archive …"; null if the last test restore passed and still holds. */
   get fault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#obstacle !== null) return `could not be proven: ${this.#obstacle}`;
@@ -65,7 +65,7 @@ export class Prover {
     return this.#suspectedMs > (this.provenMs ?? -Infinity);
   }
 
-  /** Voids the last proof, and has the next one made at once. */
+  /** Invalidates the last test restore, and requests another at once. */
   suspect(): void {
     this.#suspectedMs = this.#condition.clock.nowMs();
     this.request();
@@ -76,7 +76,7 @@ export class Prover {
     this.#condition.changed();
   }
 
-  /** Proves until the waits end. */
+  /** Runs test restores until the backup ends. */
   async run(subject: Subject): Promise<void> {
     const condition = this.#condition;
     for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
@@ -84,7 +84,8 @@ export class Prover {
       const startMs = condition.clock.nowMs();
       await this.#prove(base, startMs);
       this.#failures = this.provenMs === startMs ? 0 : this.#failures + 1;
-      // If new bases do not help, as without the right to read, they become ever rarer.
+      // Replace the base after 1, 2, 4, … failures, because a new base may not help, as when read permission is
+      // missing.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
       condition.changed();
       const { proveEveryMs } = this.#parts;

@@ -1,4 +1,4 @@
-/** Records until when a cluster had no further write. Without that, an archive cannot tell a quiet cluster from a dead agent (K3). */
+/** Records until when a cluster had no further write. Without that, an archive cannot tell a quiet cluster from a dead agent (rule K3). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeNote } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../archive/catalogue.ts";
@@ -9,7 +9,7 @@ import { FailureLog } from "./failure-log.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
 
-/** With so many notes, the old ones are not being deleted, as under a retention lock. Each makes every later listing longer. */
+/** This many notes mean that deletes are failing, as under a retention lock. Notes then become rare, to keep listings short. */
 const MANY_NOTES = 300;
 const RARE_NOTE_MS = 3_600_000;
 
@@ -44,7 +44,7 @@ export class QuietNotes {
       });
     this.#hadMany = hasMany;
     if (hasMany && clock.nowMs() < this.#notedMs + RARE_NOTE_MS) return;
-    // Both clocks are read before the member is asked: the steady one may stand still while this machine is suspended.
+    // Both clocks are read before the member is asked: the monotonic clock may stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
     this.#isNoting = true;
@@ -62,7 +62,7 @@ export class QuietNotes {
     }
   }
 
-  /** Uploads all entries that were read, and then a note. The reader must have caught up since `agentMs`. Rejects as the store. */
+  /** Uploads all entries that were read, and then a note. The reader must have caught up since `agentMs`. Store errors propagate. */
   async atStop(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
     const index = this.#queue.nextIndex - 1;
@@ -72,7 +72,7 @@ export class QuietNotes {
       await this.#write(history, index, timeMs);
   }
 
-  /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead claims nothing. */
+  /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
   #confirmed(agentMs: number): number {
     return Math.floor(Math.min(agentMs, this.#reader.caughtUpTimeOfDayMs));
   }
@@ -81,7 +81,7 @@ export class QuietNotes {
     if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
     const { neededIndex, writtenIndex, nextIndex } = this.#queue;
     const isWriteQueued = writtenIndex < nextIndex - 1;
-    // Another agent may have uploaded the queued entries that are no writes.
+    // Another agent may have uploaded the queued entries that are not user writes.
     return !isWriteQueued && neededIndex - 1 <= index && index < nextIndex;
   }
 

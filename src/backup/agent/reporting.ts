@@ -15,7 +15,7 @@ export async function keepReporting(
   failures: FailureLog,
 ): Promise<void> {
   while (!isOver()) {
-    // The reader logs it when no member can be reached.
+    // Connection errors are ignored here, because the log reader already logs them.
     await report().catch((error: unknown) =>
       error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
     );

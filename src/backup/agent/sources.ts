@@ -16,19 +16,19 @@ import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts
 import { RPCS } from "../../client-core/rpcs.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
-/** A read on a connection that a firewall has forgotten would otherwise hold up the archive until its timeout. */
+/** A connection that is silent for this long is dropped. Otherwise one that a firewall has cut would stall the backup. */
 const SILENCE_MS = 3000;
 
-/** Each received byte leaves several copies behind, and the collector by itself lets hundreds of megabytes pile up. */
+/** Garbage collection is forced after this many received bytes. Otherwise hundreds of megabytes of copies pile up. */
 const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
 
 const NONE: ReadonlySet<string> = new Set();
 
-/** One way to one member. */
+/** A route to one member, direct or through a frontend. */
 export interface Source {
-  /** Whether its address is one of the agent's own. Only such a source may lead to another cluster. */
+  /** Whether the address was configured, not discovered. Only a configured address may switch the agent to another cluster. */
   readonly isGiven: boolean;
-  /** Rejects with RaftKvError. */
+  /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
   call<M extends keyof ServiceRpcs["Backup"]>(
     method: M,
     request: RequestOf<"Backup", M>,
@@ -37,24 +37,24 @@ export interface Source {
 }
 
 export interface Sources {
-  /** At least one. A source stays the same object while it is in the list. */
+  /** The known sources, never empty. A source keeps its object identity while it is listed. */
   readonly all: readonly Source[];
   /** Looks for members that were added or removed. */
   refresh(): Promise<void>;
 }
 
-/** What a given address has last said of itself. */
+/** What the server at a configured address last reported about itself. */
 interface Found {
-  /** Behind a frontend. Empty: it is taken for a member. */
+  /** The members behind the address if it is a frontend. Empty if the address is treated as a member. */
   readonly memberIds: readonly MemberId[];
-  /** Of a member. */
+  /** The member's cluster id; null for a frontend, or before the first reply. */
   readonly clusterId: string | null;
 }
 
-/** The user for whom an agent calls. */
+/** The user that the agent logs in as. */
 export interface AgentUser {
   readonly accounts: () => Promise<readonly Account[]>;
-  /** Of a login. */
+  /** The timeout of a login. */
   readonly timeoutMs: number;
 }
 
@@ -63,14 +63,14 @@ export class RemoteSources implements Sources {
   readonly #dialer: Dialer;
   readonly #user: AgentUser | null;
   readonly #found: Map<string, Found>;
-  /** The client addresses of the members, by cluster. They outlast the given addresses that led to them. */
+  /** The members' client addresses, by cluster id. They are kept even if the configured addresses stop answering. */
   readonly #members = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
   #followed = "";
   readonly #transports = new Map<string, DirectTransport>();
-  /** One for each address, so that a member that is cut off, or of another cluster, takes no token from the others. */
+  /** One login per address, so that a partitioned or foreign member cannot invalidate the token used for other members. */
   readonly #logins = new Map<string, Login>();
-  /** Since the last collection. */
+  /** Bytes received since the last forced garbage collection. */
   #receivedBytes = 0;
   #sources = new Map<string, Source>();
 
@@ -109,7 +109,7 @@ export class RemoteSources implements Sources {
 
   async #isFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#probe(address, nativeRpc("FrontEnd", "Status"));
-    // This connection was new, so it shows where the name leads now.
+    // The probe resolved the host name again. If it reached another cluster, the cached connection is stale.
     const before = this.#found.get(address)?.clusterId ?? this.#followed;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
@@ -135,7 +135,7 @@ export class RemoteSources implements Sources {
     return new Set([...this.#found.keys(), ...this.#members.values().flatMap((members) => members)]);
   }
 
-  /** A member that waits for its cluster lacks the service, too. */
+  /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
   async #whyUnimplemented(address: string): Promise<RaftKvError> {
     const status = await this.#probe(address, nativeRpc("KeyValueStore", "Status")).catch(nullIfExpected);
     const tooOld = "runs a release that is too old for a continuous backup";
@@ -156,14 +156,14 @@ export class RemoteSources implements Sources {
           // A report without "to" goes to all members.
           const args = to === null || method === "ReportArchived" ? request : { ...request, to };
           const reply = await this.#call(address, method, args, timeoutMs);
-          // The name may have been stale, and only a new connection looks it up again.
+          // Reconnect after reaching the wrong cluster, because only a new connection resolves the host name again.
           if (
             method === "ReadLog" &&
             this.#followed !== "" &&
             (reply as LogReply).clusterId !== this.#followed
           )
             this.#disconnect(address);
-          // A script can replace a member between two refreshes.
+          // Learn addresses from every reply, because a member can be replaced between two refreshes.
           if (method === "ReadLog" && this.#found.get(address)?.clusterId !== null)
             this.#learn(address, reply as LogReply);
           return reply;
@@ -181,7 +181,7 @@ export class RemoteSources implements Sources {
     for (const address of this.#logins.keys()) if (!addresses.has(address)) this.#logins.delete(address);
   }
 
-  /** Calls in flight still end. */
+  /** Closes the connection to `address` after its in-flight calls finish. */
   #disconnect(address: string): void {
     this.#transports.get(address)?.close();
     this.#transports.delete(address);
@@ -252,7 +252,8 @@ export class RemoteSources implements Sources {
   }
 
   #newTransport(address: string): DirectTransport {
-    // A proof of the secret counts only if it was made after the port has opened, so it is made with the connection.
+    // Credentials are computed per connection, because a server rejects a proof of the cluster secret made before its
+    // port opened.
     const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
     const client = this.#dialer.newClient(address, {
       maxMessageBytes: Infinity,

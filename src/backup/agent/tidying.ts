@@ -1,4 +1,4 @@
-/** Paces the upkeep of an archive (../upkeep/). */
+/** Schedules archive maintenance: removing expired objects and merging small ones. */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
@@ -20,7 +20,7 @@ export interface TidyParts {
   readonly keepMs: number;
 }
 
-/** Runs until the waits end. Calls `onFault` after a round that has met a further damaged or unreadable object. */
+/** Runs maintenance until the backup ends. Calls `onFault` after a round that found a new damaged or unreadable object. */
 export async function keepTidying(
   { store, keepMs, log, wallMs }: TidyParts,
   { clusterId, branch }: HistoryName,
@@ -40,7 +40,7 @@ export async function keepTidying(
   for (;;) {
     await condition.pause(pauseMs);
     const { uploadedBytes } = queue;
-    // A merge uploads, so it waits for a write.
+    // Merge only after a new write, so that an idle cluster causes no merge uploads.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.hasEnded()) return;
     const { faults } = upkeep;

@@ -1,4 +1,4 @@
-/** Compares the histories of an archive with the lineage of a running cluster (K5). */
+/** Compares the histories of an archive with the lineage of a running cluster (rule K5). */
 import { BEFORE_LOAD, waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
@@ -9,7 +9,7 @@ export interface AppliedLineage {
   readonly waypoints: readonly Waypoint[];
 }
 
-/** Returns whether the state after an object is in the past of a member that was up to date after the listing. */
+/** Checks whether an object belongs to the member's own history. The member must have been up to date after the listing. */
 export function kinshipOf(
   object: ArchiveObject,
   { appliedIndex, waypoints }: AppliedLineage,
@@ -21,14 +21,14 @@ export function kinshipOf(
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
 
-/** Returns whether a folder has anything that is not in the past of a member that was up to date after the listing. */
+/** Returns whether a folder has anything outside the member's history. The member must have been up to date after the listing. */
 export function hasForeignPart({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
     quietIndex(notes) > member.appliedIndex || objects.some((each) => kinshipOf(each, member) === "foreign")
   );
 }
 
-/** Returns the last entry that the names of a history show to be in the member's past, too; 0 if there is none. */
+/** Returns the last index that an archived history shares with the member, judging by object names; 0 if they share none. */
 export function sharedIndex(
   { objects }: HistoryCatalogue,
   { appliedIndex, waypoints }: AppliedLineage,
@@ -36,7 +36,7 @@ export function sharedIndex(
   const ends = new Map(
     waypoints.map(({ checksum }, at) => [checksum, (waypoints[at + 1]?.index ?? appliedIndex + 1) - 1]),
   );
-  // An agent of this history may have added objects after foreign ones.
+  // Stop at the first foreign object: matching objects may have been added after it, but are not a shared prefix.
   const foreign = objects.findIndex(
     (each) => each.kind !== "hash" && kinshipOf(each, { appliedIndex, waypoints }) === "foreign",
   );

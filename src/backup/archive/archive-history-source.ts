@@ -1,6 +1,6 @@
 /**
- * What --from reads. It restores the part of the archive that a question needs, and keeps that state for the next one. Each base
- * brings the history that its cluster had not compacted, so keys can also be read for a while before it.
+ * Serves history queries from an archive, for --from. It restores only what a query needs, and caches that state. A
+ * base snapshot includes its uncompacted history, so some revisions before it are readable too.
  */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
@@ -21,7 +21,7 @@ const PAGE_BYTES = 1024 * 1024;
 
 type KeyPoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 
-/** Calls must not overlap, but one may come between two pages of another. */
+/** Reads past revisions from an archive. Calls must not run concurrently, but may run between the pages of an iteration. */
 export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #reading: ArchiveReading;
@@ -30,12 +30,12 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
   #current: Replay | null = null;
-  /** The last revision, if no name has it and it was found by a replay. */
+  /** The archive's last revision, cached when no object name has it and a replay had to find it. */
   #end: Revision | null = null;
-  /** Each replay as often as an iteration reads it. */
+  /** The replays that iterations are reading, once per iteration. They must stay open. */
   readonly #held: Replay[] = [];
 
-  /** `warn` gets what the answers lack, and the damaged objects that were avoided. */
+  /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
   constructor(reading: ArchiveReading, cluster: HistoryCatalogue, warn: (warning: string) => void) {
     this.#reading = reading;
     this.#cluster = cluster;
@@ -65,7 +65,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     const moment = complete(
       momentOf(replay.history(), found === null ? query : { revision: replay.mark.revision }, nowMs),
     );
-    // A gap is no beginning.
+    // The point is in a gap, not before the archive's start. The restore throws the error that describes the gap.
     if (
       moment.outcome !== "found" &&
       spanBefore(this.#intact(), point) !== null &&
@@ -102,10 +102,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     yield page;
   }
 
-  /** Reports a gap and continues after it, unless the query is for one revision. */
+  /** Yields the changes in a revision range. Warns about a gap and skips it, unless the query is for one revision. */
   async *changes(query: Omit<ChangesQuery, "cursor">): AsyncGenerator<ChangeBatch> {
     const last = query.lastRevision || (await this.#newest());
-    // 0 asks for all that there is, which includes the version that a key had at the beginning.
+    // A first revision of 0 requests the whole history, including each key's version at the start of the archive.
     for (let first = query.firstRevision ?? 0; first <= last;) {
       const from = Math.max(1, first);
       const point = { kind: "revision", revision: from } as const;
@@ -181,7 +181,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
   }
 
-  /** Resolves to a replay that has reached the point. If no span has it, that is the next base, whose history may. */
+  /**
+   * Resolves to a replay that has reached the point. If no span covers it, opens the next base, whose uncompacted
+   * history may.
+   */
   async #near(point: KeyPoint, isExact = false): Promise<Replay> {
     const [span, current] = [this.#spanOf(point), this.#current];
     if (span !== null) {

@@ -30,7 +30,7 @@ import {
   type Trace,
 } from "./layout.ts";
 
-/** A reader holds several log objects in memory. So a writer ends one when its entries have reached this size. */
+/** The size limit of a log object's entries. It bounds the memory of a reader, which holds several objects. */
 export const LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
 const ENTRIES = 1;
@@ -39,21 +39,21 @@ export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
 
 export interface LogBatch extends HistoryName {
   readonly trace?: Trace;
-  /** Committed, consecutive, and at least one. */
+  /** One or more consecutive, committed entries. */
   readonly entries: readonly Entry[];
-  /** After the last entry; 0: unknown. */
+  /** The revision after the last entry; 0 if unknown. */
   readonly revision: Revision;
-  /** Of the first entry that has a time, and the latest time of any entry. Both are 0 if none has one. */
+  /** The time of the first entry that has one, and the latest time of any entry. Both are 0 if none has one. */
   readonly firstTimeMs: number;
   readonly timeMs: number;
 }
 
-/** Resolves to all clusters of an archive. Rejects as the store, and with NewerFormatError. */
+/** Lists all histories of an archive. Rejects with the store's errors or NewerFormatError. */
 export async function readCatalogue(store: ReadableStore): Promise<readonly HistoryCatalogue[]> {
   return catalogueOf(await store.list(""));
 }
 
-/** As readCatalogue, for one cluster. It has no span if the archive has no base of it. */
+/** Lists one history of a cluster. The result has no spans if the history has no base snapshot. */
 export async function readHistoryCatalogue(
   store: ReadableStore,
   clusterId: string,
@@ -77,7 +77,7 @@ export function writeBase(
   return store.put(formatObjectName({ ...base, kind: "base" }), chunks, expectedBytes);
 }
 
-/** Resolves to what the new object is named after. */
+/** Stores a batch of entries as one log object, and resolves to the fields of its name. */
 export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBatch): Promise<LogName> {
   const firstIndex = defined(entries[0], "a log object has entries").index;
   assert(
@@ -102,7 +102,7 @@ export function writeHash(
   return store.put(formatObjectName({ kind: "hash", clusterId, branch, index }), Buffer.from(hash));
 }
 
-/** Resolves when the whole object is checked. Rejects with RaftKvError "corruption" that names it, and as the store. */
+/** Reads and verifies a log object. Rejects with RaftKvError "corruption" or the store's errors. */
 export async function readLog(
   store: ReadableStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
@@ -121,7 +121,6 @@ export async function readLog(
   return entries;
 }
 
-/** Rejects as the store. */
 export async function readHash(store: ReadableStore, { name }: HashObject): Promise<string> {
   return (await objectBytes(store.get(name))).toString();
 }

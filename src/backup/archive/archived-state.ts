@@ -1,4 +1,4 @@
-/** Restores the state at a point of an archive, around damaged objects where others have the same entries. */
+/** Restores the state at a point of an archive. A damaged object is skipped if other objects have the same entries. */
 import { RaftKvError } from "../../base/errors.ts";
 import { orClose } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -32,7 +32,7 @@ export interface ArchivedState extends AsyncDisposable {
 /**
  * Resolves to the state at `point`; for null, after the last entry of the archive. For `clusterId`, see chooseCluster. Rejects with
  * RaftKvError "corruption" if an object that it needs is missing or damaged, "failedPrecondition" if the archive does not cover the
- * point, and as the store.
+ * point, and with the store's errors.
  */
 export async function openArchivedState(
   reading: ArchiveReading,
@@ -75,7 +75,7 @@ type TimeAcrossJumps =
   | { readonly kind: "ambiguous"; readonly first: Revision; readonly last: Revision }
   | { readonly kind: "before" };
 
-/** Resolves to what a time means in a history whose clocks have jumped (H7); null if they have not. Rejects as `replayTo`. */
+/** Maps a time to log entries in a history whose clocks have jumped. Resolves to null if they have not. */
 export async function timeAcrossJumps(
   reading: ArchiveReading,
   history: HistoryCatalogue,
@@ -122,7 +122,7 @@ export function intactPart(
   );
 }
 
-/** As openArchivedState, in a history that is chosen. An object that cannot be read is avoided like a damaged one. */
+/** Restores one history up to the point `asked`, or its end for null. Unreadable objects are skipped like damaged ones. */
 export async function replayTo(
   reading: ArchiveReading,
   cluster: HistoryCatalogue,
@@ -146,7 +146,7 @@ export async function replayTo(
     store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
   };
   return replayAround(avoiding, cluster, asked, damaged).catch((error: unknown) => {
-    // It may be readable later, so the error must not advise an earlier state.
+    // Prefer the read error: it may be temporary, so the user must not be advised to restore an earlier state.
     throw unreadable.entries().find(([name]) => damaged.has(name))?.[1] ?? error;
   });
 }
@@ -189,7 +189,7 @@ async function replayAround(
   }
 }
 
-/** An agent may have merged or removed objects since the listing. One that is gone is no damage if others have its entries. */
+/** Lists the history again, because an agent may have merged or removed objects. A vanished object may have a replacement. */
 async function listedAgain(
   { store }: ArchiveReading,
   before: HistoryCatalogue,
@@ -201,7 +201,7 @@ async function listedAgain(
   return historyCatalogueOf(before.clusterId, [...objects, ...gone], before);
 }
 
-/** `span` is the last intact one before the point. */
+/** Returns the error for a point that cannot be restored. `span` is the last intact span before the point. */
 function refusalOf(
   location: string,
   all: HistoryCatalogue,

@@ -8,14 +8,14 @@ import type { SnapshotContent } from "../../engine/storage/storage.ts";
 import { spoolFileOf, SumCheck, type FilePart } from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
-/** Where the segments go. The store reads from these files. */
+/** The files that receive the base's segments. The restored store reads its values from them. */
 export interface BaseFiles {
   readonly shared: ScratchFile;
   /** Creates a file for the values of one segment, which a new member can take over. null: they go to `shared`. */
   readonly createOwn: (() => Promise<ScratchFile>) | null;
 }
 
-/** `path` is for messages. `onBytes` gets how many have arrived. Rejects with RaftKvError "corruption", and as its arguments. */
+/** Loads a base snapshot, reporting progress to `onBytes`. `path` is for messages. Rejects with "corruption" for damage. */
 export async function loadBase(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
@@ -42,7 +42,7 @@ export async function loadBase(
       return own === null ? file : { ...file, moveTo: own.finish() };
     },
   });
-  // The envelope is checked to its end only now.
+  // Reading to the end of the stream also verifies the envelope's final checksum.
   if ((await pieces.next(({ length }) => length)).length > 0)
     throw corrupted(path, null, "it has bytes after its last segment");
   return content;
@@ -70,14 +70,14 @@ class Pieces implements AsyncDisposable {
     this.#ahead = this.#chunks.next();
   }
 
-  /** Resolves to as many of the next bytes as `wanted` returns for them; to none at the end. */
+  /** Resolves to a prefix of the buffered bytes, whose length `wanted` chooses. Empty at the end of the stream. */
   async next(wanted: (bytes: Uint8Array) => number): Promise<Uint8Array> {
     while (this.#rest.length === 0) {
       const step = await this.#ahead;
       if (step.done === true) return this.#rest;
       this.#rest = step.value;
       this.#ahead = this.#chunks.next();
-      // Lets the stream hand its work to another thread. Its failure is thrown when the chunk is needed.
+      // Yield so that the prefetch can start on another thread. A prefetch error is thrown when its chunk is needed.
       await Promise.race([this.#ahead.catch(() => {}), setImmediate()]);
       this.#onBytes((this.#bytes += step.value.length));
     }

@@ -1,4 +1,9 @@
-/** What an archive can restore, from its listing alone (layout.ts). */
+/**
+ * Computes what an archive can restore from its object names alone (layout.ts).
+ *
+ * Example: bases (full snapshots) exist at entries 100 and 500, and log objects for 101-200, 301-400 and 501-600. The
+ * restorable spans are 100-200 and 500-600. The gap between them lacks 201-300, so the object 301-400 is stranded.
+ */
 import { timeAfter } from "../../engine/kv/history/time-search.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
@@ -28,19 +33,19 @@ export type ArchiveObject = BaseObject | LogObject | HashObject;
 export interface Span {
   readonly first: Mark;
   readonly last: Mark;
-  /** The oldest first. There is at least one, and it is at `first`. */
+  /** The base snapshots, oldest first. Never empty: the oldest is at `first`. */
   readonly bases: readonly BaseObject[];
-  /** Those with an entry after `first`, by their first entry. They may overlap. */
+  /** The log objects with an entry after `first`, sorted by first index. They may overlap. */
   readonly logs: readonly LogObject[];
 }
 
 /** States that cannot be restored, although the archive has something later. */
 export interface Gap {
-  /** The last state before it that can be restored; null: there is none. */
+  /** The last restorable state before the gap, or null. */
   readonly after: Mark | null;
   /** The next state that can be restored; null: there is none. */
   readonly before: Mark | null;
-  /** The entries after `after` that no object has. null if `after` is: a base is missing. */
+  /** The range of entries that no object has. null if `after` is null, because then a base is what is missing. */
   readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
   /** The log objects in the gap, which no base leads to. */
   readonly stranded: readonly LogObject[];
@@ -51,7 +56,7 @@ export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
   readonly notes: readonly (NoteName & Listed)[];
-  /** The oldest first. An agent continues after `last.index` of the last one. */
+  /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
   readonly spans: readonly Span[];
   readonly gaps: readonly Gap[];
   /** All objects, by their (last) index. */
@@ -59,7 +64,7 @@ export interface HistoryCatalogue {
   readonly bytes: number;
 }
 
-/** Returns the histories of a listing, the one that has ended first at the beginning. Throws NewerFormatError. */
+/** Returns the histories of a listing, sorted by end time. Throws NewerFormatError. */
 export function catalogueOf(listing: readonly Listed[]): readonly HistoryCatalogue[] {
   const named = listing.flatMap((listed): (ObjectName & Listed)[] => {
     const parsed = parseObjectName(listed.name);
@@ -95,7 +100,8 @@ export function historyCatalogueOf(
     bases = bases.slice(span.bases.length);
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
-  // Each base is followed by a hash. Without one, the log before the first base was uploaded beside a base that failed.
+  // Log before the first base is a gap only if a hash shows that an earlier base existed. Otherwise that base's upload
+  // failed.
   const hadBase = ({ index }: Mark): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
   const gaps = gapsOf(spans, logs, Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes))).filter(
@@ -104,7 +110,7 @@ export function historyCatalogueOf(
   return { clusterId, branch, notes, spans, gaps, objects, bytes };
 }
 
-/** Returns the last entry that an agent has seen in the archive when it noted a quiet cluster. */
+/** Returns the highest index in the "quiet" notes, which record that the cluster was idle after that entry. */
 export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
@@ -130,7 +136,7 @@ function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: re
   return { first: { index, revision, timeMs }, last, bases, logs };
 }
 
-/** `lastIndex` may be that of a hash, which an agent stores only after its entry. */
+/** Returns the gaps around the spans. `lastIndex` may come from a hash object, which is stored only after its entry. */
 function gapsOf(spans: readonly Span[], logs: readonly LogObject[], lastIndex: LogIndex): readonly Gap[] {
   return [...spans, null].flatMap((next, at): Gap[] => {
     const [after, before] = [spans[at - 1]?.last ?? null, next?.first ?? null];

@@ -1,10 +1,10 @@
-/** Says which history to choose where a restore of the latest state needs --from-cluster (K7). */
+/** Says which history to choose where a restore of the latest state needs --from-cluster (rule K7). */
 import { quotedCommand } from "../../health/command-text.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { candidatesOf } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
-/** Returns the id that means only this history, also when its cluster gets further ones. */
+/** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
 export function exactId({ clusterId, branch }: HistoryCatalogue): string {
   return `${clusterId}.${branch}`;
 }
@@ -15,7 +15,7 @@ export function saveLatestCommand(history: HistoryCatalogue, archiveArguments: r
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
 }
 
-/** Returns what follows "The archive"; null if a restore takes the `running` history by itself. */
+/** Returns advice that completes "The archive …"; null if a restore would choose the `running` history by default. */
 export function choiceAdvice(
   running: HistoryCatalogue,
   all: readonly HistoryCatalogue[],

@@ -9,9 +9,9 @@ import { hasJumps, mayInclude, timesOf } from "./times.ts";
 import { isImpossible } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
-  /** Right after the entry that has made this revision. `cutsEntry`: without its later revisions, so the replay cannot go on. */
+  /** The state after the entry that made this revision. `cutsEntry` drops that entry's later revisions, which ends the replay. */
   | { readonly kind: "revision"; readonly revision: Revision; readonly cutsEntry?: boolean }
-  /** After the last entry at or before this time. */
+  /** The state after the last entry at or before this time. */
   | { readonly kind: "time"; readonly timeMs: number }
   | { readonly kind: "entry"; readonly index: LogIndex };
 
@@ -20,13 +20,13 @@ export function pointText(point: ArchivePoint): string {
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
 
-/** Returns the last entry of which any object shows that it was committed. */
+/** Returns the highest committed index that any object or note names. */
 export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes));
 }
 
 /**
- * Returns the history with this id, or else the only one that the point can mean. For null, that is the one which has replaced all
+ * Returns the history with this id, or else the only one that the point can mean. A null point means the history that has replaced all
  * others. Throws RaftKvError "failedPrecondition" if there is none, or if it is not clear. `known` has all histories of the archive.
  */
 export function chooseCluster(
@@ -77,7 +77,7 @@ export function namedHistories(
   );
 }
 
-/** Returns where `child` has parted from `parent`. Of several records, the most cautious one counts. */
+/** Returns the note that records where `child` diverged from `parent`. Of several notes, the lowest index wins. */
 export function originOf(
   child: HistoryCatalogue,
   parent: HistoryCatalogue,
@@ -89,8 +89,9 @@ export function originOf(
 }
 
 /**
- * A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, and earlier histories
- * that never had a key, unless they have gone on. So does a standby with the empty cluster that it was.
+ * Returns whether `child` supersedes `other`. It does if it has all of its entries. A restored or forced cluster also
+ * supersedes its parent and earlier histories that never had a key, unless they kept running. A standby supersedes its
+ * own empty history from before its load.
  */
 function replaces(
   child: HistoryCatalogue,
@@ -114,13 +115,13 @@ function hasRunBeside(history: HistoryCatalogue, later: HistoryCatalogue): boole
   return originOf(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
-/** Returns whether `child` can have made a revision after it has parted. An entry makes at most one, so a bump skips it. */
+/** Returns whether `child` may have made `revision` after diverging. An entry makes at most one revision: the rest is a bump. */
 function mayHaveMade(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
   const [shared, first] = [originOf(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
-/** Returns whether the names show that a history has reached the point by this entry. */
+/** Returns whether the object names show that a history has reached the point by this entry. */
 export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint, index: LogIndex): boolean {
   if (point.kind === "entry") return point.index <= index;
   if (point.kind === "time" && hasJumps({ objects }, Infinity)) return false;
@@ -144,7 +145,8 @@ export function candidatesOf(
   }
   if (point.kind === "revision") {
     const reaching = clusters.filter((history) => hasRevision(history, (each) => each >= point.revision));
-    // A revision in a gap counts, and so does one before a history's first base: that of another history is no substitute.
+    // A history stays a candidate if the revision is in a gap or before its first base: another history's revision has
+    // other data.
     const covering = reaching.filter((history) => hasRevision(history, (each) => each <= point.revision));
     return reaching
       .filter((history) =>
@@ -158,7 +160,7 @@ export function candidatesOf(
       );
   }
   const writing = writingAt(clusters, point.timeMs, nowMs);
-  // One that has run beside those may have been quiet at that time, or its objects may have expired.
+  // A concurrent history is a candidate too: it may have been idle at that time, or its objects may have expired.
   const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
     hasRunBeside(each, other) ||
     (hasRunBeside(other, each) && !isBeforeEntry(other, point, originOf(each, other)?.index ?? 0));
@@ -196,7 +198,7 @@ function checkOwnTime(
   );
 }
 
-/** Returns the time of an origin by the agent's clock, unless that of the storage shows it to be impossible. */
+/** Returns an origin note's time by the agent's clock, or by the storage's clock if the former is impossible. */
 function beganMs({ timeMs, modifiedMs }: OriginName & Listed): number {
   return modifiedMs && isImpossible(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
@@ -221,12 +223,12 @@ function writingAt(
   return [latest, ...rivals].map(({ history }) => history);
 }
 
-/** What the names show of a history at a time. */
+/** A history's activity relative to a queried time, judging by object names. */
 interface Life {
   readonly history: HistoryCatalogue;
-  /** Its last time until then; 0: it has none. */
+  /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly seenMs: number;
-  /** Whether its log has such a time. That of a base may be from the history that it was restored from. */
+  /** Whether the log has an entry up to the queried time. Bases do not count: a restore inherits their time from the parent. */
   readonly hasWritten: boolean;
   readonly goesOn: boolean;
 }
@@ -279,7 +281,7 @@ export function reaches({ last, logs }: Span, point: ArchivePoint, all: HistoryC
 export function baseFor({ bases }: Span, point: ArchivePoint): BaseObject {
   const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
-    // A base of the same revision may have later changes of users and leases.
+    // The revision must be strictly lower: a base at the same revision may have later changes of users and leases.
     return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;

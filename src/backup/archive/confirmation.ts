@@ -1,4 +1,7 @@
-/** Compares a replay with the hashes that came from the cluster (K6). Hashing visits every key, and a difference stays, so one hash is enough. */
+/**
+ * Compares a replay with the cluster's state hashes (rule K6). One hash is enough, because a divergence persists, and
+ * hashing visits every key.
+ */
 import { isDamage, RaftKvError } from "../../base/errors.ts";
 import { readHash } from "./archive-objects.ts";
 import type { HistoryCatalogue, HashObject, Span } from "./catalogue.ts";
@@ -32,8 +35,8 @@ export async function confirmBefore(
 }
 
 /**
- * Log objects of release 0.3 have no running checksum, and its agent may have joined two histories. So a second replay goes on to the next
- * hash. Rejects as `confirmBefore`.
+ * Verifies a replay of log objects from release 0.3 by running a second replay up to the next hash. They have no
+ * running checksum, so they may splice two histories. Rejects with RaftKvError "corruption" on a mismatch.
  */
 export async function confirmUntraced(confirming: Confirming, replay: Replay): Promise<void> {
   const { reading, span, damaged } = confirming;
@@ -44,12 +47,15 @@ export async function confirmUntraced(confirming: Confirming, replay: Replay): P
   if (!isUntraced || hashes.length === 0) return;
   await using ahead = await Replay.open({ ...reading, movesSegments: false }, replay.base, damaged);
   if (ahead === null) return;
-  // Damage after the point is no concern of this restore.
+  // Copy `damaged`, so that damage after the restore point does not affect this restore.
   await compareFirst({ ...confirming, damaged: new Map(damaged) }, ahead, hashes);
   replay.confirmedIndex = Math.max(replay.confirmedIndex, ahead.confirmedIndex);
 }
 
-/** No checksum leads across a gap, but the state after it knows its past. Rejects with RaftKvError "corruption" if that is another one. */
+/**
+ * Checks that the objects before a gap match the lineage of the state after it, because running checksums stop at a
+ * gap. Rejects with RaftKvError "corruption" otherwise.
+ */
 export async function confirmAcrossGaps(
   { reading, history, damaged }: Confirming,
   replay: Replay,
@@ -74,7 +80,7 @@ function hashesOf({ history, span, damaged }: Confirming): readonly HashObject[]
     .filter(({ name, index }) => index <= span.last.index && !damaged.has(name));
 }
 
-/** Compares the first of the hashes that is intact, if the log leads to it. */
+/** Advances the replay to the first intact hash and compares the two, if the log reaches that hash. */
 async function compareFirst(
   { reading: { store }, span, damaged }: Confirming,
   replay: Replay,

@@ -6,7 +6,7 @@ export function timeText(timeMs: number): string {
   return new Date(timeMs).toISOString();
 }
 
-/** Returns such as "2026-03-01T14:05:00.000Z (revision 12)". */
+/** Returns text such as "2026-03-01T14:05:00.000Z (revision 12)". */
 export function markText({ index, revision, timeMs, mayBeLater }: Mark): string {
   const place =
     revision === 0 ? `entry ${index}` : `revision ${revision}${mayBeLater === true ? " or later" : ""}`;
@@ -27,7 +27,7 @@ export function historyId({ clusterId, branch = 1 }: HistoryName): string {
   return branch === 1 ? clusterId : `${clusterId}.${branch}`;
 }
 
-/** Returns the number of keys in the last state that tells it; null in an archive of release 0.3. */
+/** Returns the latest key count recorded in an object name; null in an archive of release 0.3. */
 export function keysOf({ objects }: HistoryCatalogue): number | null {
   return (
     objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??

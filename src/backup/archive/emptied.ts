@@ -1,4 +1,4 @@
-/** Finds out from the catalogue whether a cluster has begun empty in the place of one with keys, as after the loss of all volumes (K7). */
+/** Detects a cluster that started empty in place of one with keys, as after the loss of all volumes (rule K7). */
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { originOf } from "./choice.ts";
 import { keysOf } from "./coverage-text.ts";
@@ -9,7 +9,7 @@ export function emptiedHistory(
   own: HistoryCatalogue,
 ): HistoryCatalogue | null {
   const base = own.spans[0]?.bases[0];
-  // An entry makes at most one revision, so more of them have come from a snapshot, such as one that etcdutl has restored.
+  // More revisions than entries mean that the cluster started from a snapshot, such as one that etcdutl restored.
   if (base === undefined || base.revision > base.index + 1) return null;
   const others = all.filter(({ clusterId }) => clusterId !== own.clusterId);
   if (others.some((other) => (originOf(own, other)?.index ?? 0) > 0)) return null;

@@ -1,4 +1,4 @@
-/** Finds a folder that has the objects of two histories, as after an archive was copied over another one (K5). */
+/** Finds a folder that has the objects of two histories, as after an archive was copied over another one (rule K5). */
 import { nullIfExpected } from "../../base/errors.ts";
 import { readLog, type ReadableStore } from "./archive-objects.ts";
 import type { HistoryCatalogue, Listed } from "./catalogue.ts";
@@ -9,8 +9,9 @@ export function twoHistories(one: Listed, other: Listed): string {
 }
 
 /**
- * Notes every object from the first contradiction on as damaged, because nothing tells which history is meant. It reads only the log
- * objects within which another object ends with another waypoint. Resolves to true if it has read them all, and found no contradiction.
+ * Marks all objects from the first fork on as damaged, because the intended history is unknown. Reads only log objects
+ * that overlap the end of an object with a different lineage sample. Resolves to true if all of those were readable and
+ * no fork was found.
  */
 export async function noteForks(
   store: ReadableStore,

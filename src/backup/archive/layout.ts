@@ -23,19 +23,19 @@ const ARCHIVE_FORMAT = 2;
 
 export interface HistoryName {
   readonly clusterId: string;
-  /** Counts the histories of the cluster. Absent: 1. */
+  /** The number of this history among those of its cluster. Defaults to 1. */
   readonly branch?: number;
 }
 
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
 export interface Trace {
-  /** Known if the revision is. */
+  /** The number of keys. Valid only if the object's revision is known. */
   readonly keys: number;
   readonly checksum: number;
   readonly waypoint: number;
 }
 
-/** Returns the field of a name; nothing for a state without a lineage. */
+/** Returns the `trace` field for an object name, or no field for a state without a lineage. */
 export function traced(keys: number, checksum: number, waypoint: number): { readonly trace?: Trace } {
   return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
 }
@@ -45,18 +45,18 @@ export interface Mark {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
-  /** The revision is that of an earlier entry. A member knows no revisions for the log that it has held across a restart. */
+  /** Whether `revision` is only a lower bound. A member does not know the revisions of entries from before its restart. */
   readonly mayBeLater?: boolean;
 }
 
 export interface BaseName extends Mark, HistoryName {
   readonly kind: "base";
   readonly trace?: Trace;
-  /** Tells bases of one entry apart. */
+  /** Distinguishes several bases at the same index. */
   readonly checksum: string;
 }
 
-/** Its mark is that of its last entry. */
+/** The name of a log object. `index`, `revision` and `timeMs` describe its last entry. */
 export interface LogName extends Mark, HistoryName {
   readonly kind: "log";
   readonly trace?: Trace;
@@ -70,17 +70,17 @@ export interface HashName extends HistoryName {
 }
 
 interface NoteFormat {
-  /** Absent: 2. */
+  /** The note's format version. Defaults to 2. */
   readonly format?: 1;
 }
 
-/** Returns the field of a note's name. A cluster has a lineage from cluster version 4 on. */
+/** Returns the `format` field of a note's name. A cluster has a lineage from cluster version 4 on. */
 export function noteFormat(hasLineage: boolean): NoteFormat {
   return hasLineage ? {} : { format: 1 };
 }
 
 /**
- * The history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began.
+ * A note that this history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began.
  * If `parentIndex` is 0, this history was still running after the other one had begun.
  */
 export interface OriginName extends HistoryName, NoteFormat {
@@ -88,11 +88,11 @@ export interface OriginName extends HistoryName, NoteFormat {
   readonly index: LogIndex;
   readonly parent: string;
   readonly parentIndex: LogIndex;
-  /** When an agent wrote the note. A copy of the archive changes the time of the object. */
+  /** When the agent wrote the note. Kept in the name, because copying an archive changes modification times. */
   readonly timeMs: number;
 }
 
-/** Until this time, the cluster had no write after the entry. */
+/** A note that the cluster had no write after entry `index` until `timeMs`. */
 export interface QuietName extends HistoryName, NoteFormat {
   readonly kind: "quiet";
   readonly index: LogIndex;

@@ -7,14 +7,14 @@ import { checksumAfter } from "../../engine/kv/state/lineage.ts";
 /** The names of the objects that have proved unusable, each with a message that says why. */
 export type DamagedObjects = Map<string, string>;
 
-/** An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
+/** Prefetch limits. An agent writes several small objects a second, and a bucket takes tens of milliseconds for each. */
 const AHEAD_OBJECTS = 32;
 const AHEAD_ENTRIES = 16_384;
 const AHEAD_BYTES = 8 * 1024 * 1024;
 
 /**
  * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
- * first entry. A damaged one is noted, and an overlapping one is used instead. Throws as the store.
+ * first entry. A damaged one is noted, and an overlapping one is used instead. Other store errors propagate.
  */
 export async function* entriesAfter(
   store: ReadableStore,
@@ -35,7 +35,7 @@ export async function* entriesAfter(
       const { value: log } = chain.next();
       if (log === undefined) break;
       const entries = readLog(store, log);
-      // The failure of an object that is never needed is none.
+      // Avoid an unhandled rejection if the prefetched object is never needed.
       entries.catch(() => {});
       ahead.push({ log, entries });
     }
@@ -57,7 +57,7 @@ export async function* entriesAfter(
   }
 }
 
-/** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. 0: it has none. */
+/** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. A `checksum` of 0 means unknown. */
 export function continues(
   log: LogObject,
   entries: readonly Entry[],

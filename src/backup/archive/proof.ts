@@ -1,4 +1,4 @@
-/** The proof that an agent makes: it restores one base and the log after it, and compares the state with a member's hash (K6). */
+/** The agent's test restore: restores one base and the log after it, and compares the state with a member's hash (rule K6). */
 import { RaftKvError } from "../../base/errors.ts";
 import { readHistoryCatalogue, type ReadableStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";

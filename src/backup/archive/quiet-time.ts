@@ -1,12 +1,12 @@
-/** The time after the last write, which an archive covers as far as the notes of its agents reach (K3). */
+/** Computes how far an archive covers the idle time after its last write, from the agents' "quiet" notes (rule K3). */
 import { readCatalogue, type ReadableStore } from "./archive-objects.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
 import { lastKnownIndex } from "./choice.ts";
 
-/** A listing of a bucket costs as much as an upload. */
+/** Buckets are listed less often than directories, because a listing is billed like an upload. */
 const LIST_BUCKET_MS = 30_000;
 const LIST_DIRECTORY_MS = 3000;
-/** For an agent to list the archive, ask a member and upload a note. */
+/** The time allowed for an agent to list the archive, query a member and upload a note. */
 const NOTING_MS = 5000;
 const POLL_MS = 1000;
 
@@ -18,7 +18,7 @@ export function listingIntervalMs(location: string): number {
 /** Returns until when a history is known to have had no write after its last entry; 0 if no note tells. */
 export function quietUntilMs(history: HistoryCatalogue, nowMs: number): number {
   const lastIndex = lastKnownIndex(history);
-  // A note counts only as far as the clocks of its agent, of the storage and of this machine agree.
+  // Ignore notes from the future and cap each at its storage time, so that one fast clock cannot extend the coverage.
   return history.notes
     .filter(({ kind, index, timeMs }) => kind === "quiet" && index === lastIndex && timeMs <= nowMs)
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);
@@ -31,14 +31,14 @@ export interface Waiting {
   readonly onWait: (maxMs: number) => Promise<void>;
 }
 
-/** Waits while an agent seems to run whose next upload will cover a recent time. The caller must still check that. Rejects as readCatalogue. */
+/** Waits for a running agent to archive up to a recent `timeMs`. The wait can time out, so the caller must check the coverage. */
 export async function awaitCoverage(
   store: ReadableStore,
   timeMs: number,
   { wallMs, pause, onWait }: Waiting,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + NOTING_MS;
-  // An agent skips a note if a write arrives during its listing.
+  // Wait two rounds, because an agent skips a note if a write arrives during its listing.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: HistoryCatalogue): boolean => {
     const nowMs = wallMs();

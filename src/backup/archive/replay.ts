@@ -25,19 +25,19 @@ import { cutAfter } from "./step-cutting.ts";
 /** An archive that is being read. */
 export interface ArchiveReading {
   readonly store: ReadableStore;
-  /** Where the values of a state go. It needs room for a base and the log after it. */
+  /** The directory for the restored values. It needs free space for a base and the log after it. */
   readonly directory: string;
-  /** The values of the base get files that a new member takes over without a copy. A killed process leaves them in `directory`. */
+  /** Whether the base's values go to files that a new member takes over without a copy. A killed process leaves them in `directory`. */
   readonly movesSegments?: boolean;
   /** The default is ScratchFile.create. */
   readonly createScratch?: typeof ScratchFile.create;
   /** Returns the time of day. The default is that of this machine. */
   readonly wallMs?: () => number;
-  /** Is told what is being read. May throw, which ends the reading. */
+  /** Receives progress text. It may throw to abort the read. */
   readonly onProgress?: (text: string) => void;
 }
 
-/** Compactions in the log take effect, because they decide what later entries do. But they free nothing. */
+/** A state restored from an archive. Compactions are applied, because they affect later entries, but they discard no history. */
 export class Replay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
   readonly base: BaseObject;
@@ -46,12 +46,12 @@ export class Replay implements AsyncDisposable {
   /** The last entry at which a hash of the cluster has confirmed the replay; 0: none. */
   confirmedIndex = 0;
   readonly #reading: ArchiveReading;
-  /** Gets the values of the log. */
+  /** The scratch file for the values of replayed entries. */
   readonly #file: ScratchFile;
   readonly #files: AsyncDisposable;
   #term: Term;
   #configuration: Configuration;
-  /** The compacted revision of the state, which `history` hides. */
+  /** The state's real compacted revision. `history()` lowers it in the store, and `advance` puts it back. */
   #compactedRevision: Revision;
   /** The revision before the last entry. */
   #formerRevision: Revision = Infinity;
@@ -76,7 +76,7 @@ export class Replay implements AsyncDisposable {
     this.machine.restore(content.state);
   }
 
-  /** Resolves to null if the base is damaged, and notes that. Rejects as the store and as ScratchFile. */
+  /** Loads a base. Resolves to null, and adds it to `damaged`, if it is damaged. Store and scratch file errors propagate. */
   static async open(
     reading: ArchiveReading,
     base: BaseObject,
@@ -137,7 +137,8 @@ export class Replay implements AsyncDisposable {
         const mayCut = point.kind === "revision" && point.cutsEntry === true;
         const cut = mayCut ? cutAfter(point.revision, command, machine.store) : null;
         this.#apply(entry, cut ?? command);
-        // A no-op is a waypoint, so the lineage parts from the archive before the entry that was cut.
+        // Record a truncated entry as a no-op. That adds a lineage sample, so the lineage diverges from the archive
+        // here.
         machine.record(cut !== null && this.#isAt(point) ? { ...entry, payload: { kind: "noop" } } : entry);
         if (this.#isAt(point)) return true;
       }
@@ -153,7 +154,10 @@ export class Replay implements AsyncDisposable {
     return revision === present || (this.#formerRevision < revision && revision < present);
   }
 
-  /** Throws RaftKvError "failedPrecondition" if the replay has passed the revision without making it. The lost source may have made it. */
+  /**
+   * Throws RaftKvError "failedPrecondition" for a revision that a standby's takeover skipped. The lost source may have
+   * used it.
+   */
   refuseSkipped(revision: Revision): void {
     const [before, after] = this.#takeover;
     if (revision <= before || revision >= after) return;
@@ -188,7 +192,7 @@ export class Replay implements AsyncDisposable {
     return point.kind === "revision" && this.machine.revision >= point.revision;
   }
 
-  /** With its staged parts, a step can be as large as the store. */
+  /** Applies a standby's replication step, spilling to disk as it goes, because a step can be as large as the store. */
   #takeStep(index: number, command: Command): void {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;
@@ -206,7 +210,7 @@ export class Replay implements AsyncDisposable {
     this.#term = term;
     this.#compactedRevision = this.machine.store.compactedRevision;
     if (payload.kind === "configuration") this.#configuration = payload.configuration;
-    // Later entries may mean something that this release does not know.
+    // Stop at an unsupported cluster version, because this release could misread the entries after it.
     const unsupported = command?.kind === "clusterInfo" ? tooOld(this.machine.clusterInfo.version) : null;
     if (unsupported !== null) throw unusable(this.#reading.store.location, unsupported.message);
   }

@@ -21,8 +21,9 @@ export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
 }
 
 /**
- * Holds the values of a state that is being restored: first the base, then what the log adds. Unless it keeps its name, it loses
- * it at once, so that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or "io".
+ * Holds the values of a state that is being restored: first the base, then what the log adds. Without `keepsName`, it
+ * is unlinked at once, so that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or
+ * "io".
  */
 export class ScratchFile implements ReadFile {
   size = 0;
@@ -54,7 +55,7 @@ export class ScratchFile implements ReadFile {
     }
   }
 
-  /** Synchronous, because a copy to the page cache takes less time than a call of another thread. */
+  /** Appends synchronously, because copying to the page cache is faster than a handoff to another thread. */
   append(bytes: Uint8Array): void {
     try {
       this.#file.append(bytes);
@@ -73,7 +74,7 @@ export class ScratchFile implements ReadFile {
     return async (path) => {
       const error = await synced;
       if (error !== null) throw error;
-      // It has been moved already, or the path is on another file system.
+      // The rename fails if the file was already moved, or `path` is on another file system.
       return this.#file.rename(path).then(
         () => true,
         () => false,

@@ -1,4 +1,4 @@
-/** One step of a standby can add many revisions, and a restore may end at any of them (K1). */
+/** Truncates a standby's replication step. One step can add many revisions, and a restore may end at any of them (rule K1). */
 import { defined } from "../../base/assert.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -13,7 +13,7 @@ export function cutAfter(revision: Revision, command: Command | null, store: Rev
   if (command?.kind !== "standby" || command.step.action !== "apply") return null;
   const { step } = command;
   if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
-  // The beginning of a step that was refused may fit.
+  // Do not truncate a step that the cluster refused: its prefix alone might be accepted.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !complete(continues(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));

@@ -1,6 +1,7 @@
 /**
- * The times of an archive. While they ascend, the names of the objects are enough to find one. After a jump of the clocks, the entries
- * decide, by the rule for stamps (H7). They have the leader's own time also where release 0.3 has kept the stamps in the future.
+ * Maps times to positions in an archive. While times ascend, object names suffice. After a clock jump, the entries are
+ * searched the same way as the store's stamps (rule H7). Entries carry the leader's real clock, even where release 0.3
+ * kept the stamps in the future.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
@@ -10,10 +11,10 @@ import type { ReadableStore } from "./archive-objects.ts";
 import { quietIndex, type ArchiveObject, type HistoryCatalogue, type Span } from "./catalogue.ts";
 import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
 
-/** The first time in the name of a log object within which the clocks were set back. */
+/** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
 const STEPS_BACK = 1;
 
-/** Returns the times for the name of a log object, from those of its parts. `knownMs`: of the state after it; 0: unknown. */
+/** Returns the times for the name of a log object, from those of its parts. `knownMs` is the time after its last entry, or 0. */
 export function namedTimes(
   times: readonly number[],
   knownMs: number = 0,
@@ -70,7 +71,7 @@ export function mayInclude({ objects }: HistoryCatalogue, timeMs: number, nowMs:
 
 /**
  * Resolves to the entries that a time can mean, and the time of the last one that was read; null if no clock has jumped. `first` is 0
- * for a time before the archive. Rejects as the store.
+ * for a time before the archive. Store errors propagate.
  */
 export async function entriesAt(
   store: ReadableStore,
@@ -81,7 +82,7 @@ export async function entriesAt(
 ): Promise<(Candidates & { readonly endMs: number }) | null> {
   if (!hasJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))) return null;
   const search = new TimeSearch(timeMs);
-  /** The last entry that was read, and the next base, which no entries lead to. */
+  /** For each gap, the last entry before it and the index of the base after it. */
   const gaps: { readonly after: number; readonly base: number }[] = [];
   let [reached, reachedMs] = [-1, 0];
   for (const { bases, logs } of cluster.spans) {
@@ -112,7 +113,7 @@ export async function entriesAt(
   };
 }
 
-/** The names of release 0.3 do not show a step back within an object, so the object in which a replay would end is read. */
+/** Reads the log object that covers `timeMs` to detect a backward clock jump, which names of release 0.3 do not show. */
 async function hidesJump(
   store: ReadableStore,
   { spans }: HistoryCatalogue,

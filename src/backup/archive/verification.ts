@@ -1,6 +1,6 @@
 /**
- * Proves that an archive can be restored: reads every object, applies every entry, and compares the states with what came from the
- * cluster. That is the hashes which the agent has stored, and each later base.
+ * Verifies that an archive can be restored: reads every object, applies every entry, and compares the states with the
+ * stored hashes and with each later base.
  */
 import { isDamage } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -25,12 +25,12 @@ export interface Verification {
   readonly last: (Mark & { readonly keys: number; readonly hash: string }) | null;
 }
 
-/** Rejects as the store and as ScratchFile, but not for damage. Holds one state at a time. */
+/** Verifies one history, holding one state at a time. Damage is reported in the result, and other errors reject. */
 export async function verifyCluster(
   reading: ArchiveReading,
   listed: HistoryCatalogue,
 ): Promise<Verification> {
-  // An agent may merge or remove objects meanwhile. That is no damage, but what has replaced them must be read.
+  // Retry if a "damaged" object has vanished: an agent may have merged it, and the replacement must be verified.
   for (let cluster = listed, attempt = 1; ; attempt++) {
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();
@@ -99,7 +99,7 @@ class Verifier {
     };
   }
 
-  /** Hashing takes as long as the state is large, and a difference stays. So only the last stored hash on the way is compared. */
+  /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
   async #advance(replay: Replay, index: LogIndex): Promise<void> {
     const from = replay.mark.index;
     const span = intactPart(this.#cluster, this.damaged).spans.findLast(({ first }) => first.index <= from);

@@ -16,7 +16,7 @@ export class ChunkReader implements AsyncDisposable {
     return only === undefined ? Buffer.concat(parts) : Buffer.from(only.buffer, only.byteOffset, only.length);
   }
 
-  /** As `read`, without a copy. */
+  /** Reads like `read`, but returns the chunks without concatenating them. */
   async readChunks(length: number): Promise<readonly Uint8Array[]> {
     const parts: Uint8Array[] = [];
     let missing = length;

@@ -27,7 +27,7 @@ const READ_BYTES = 1024 * 1024;
 const ABANDONED_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
 
-/** The folder of a cluster with an id that RaftKV has made, and what is in it. */
+/** Matches a history folder named by a generated cluster id, and the paths inside it. */
 const HISTORY = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
 const CODES: Readonly<Record<string, ErrorCode>> = {
@@ -37,7 +37,7 @@ const CODES: Readonly<Record<string, ErrorCode>> = {
   EPERM: "permissionDenied",
 };
 
-/** Of all stores of this process. In a container, a dead writer had the same process id. */
+/** The drafts that this process is writing. The pid alone is not enough, because a restarted container reuses it. */
 const openDrafts = new Set<string>();
 
 export class DirectoryStore implements ObjectStore {
@@ -182,7 +182,7 @@ export class DirectoryStore implements ObjectStore {
         return;
       } catch (error) {
         this.#durableDirectory = "";
-        // A `delete` of another process removes a directory that is still empty.
+        // Retry on ENOENT, because another process's `delete` may have removed the still empty directory.
         if (errnoOf(error) !== "ENOENT" || attempt === 3) throw error;
       }
     }
@@ -195,7 +195,7 @@ export class DirectoryStore implements ObjectStore {
     }
   }
 
-  /** Checks the volume afterwards too, because a result from the disk beneath would pass for missing objects. */
+  /** Runs `action` between two mount checks. After an unmount, the empty mount point would look like missing objects. */
   #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#attempt(verb, name, async () => {
       await this.#mounts.check();
@@ -238,7 +238,7 @@ function nullIfAbsent(error: unknown): null {
   throw error;
 }
 
-/** On a volume without modes, the options of its mount decide who may read. */
+/** Restricts the file to its owner, unless the volume does not support file modes. */
 async function makePrivate(path: string): Promise<void> {
   await chmod(path, 0o600).catch((error: unknown) => {
     if (!isUnsupported(error)) throw error;

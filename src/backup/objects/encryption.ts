@@ -10,7 +10,7 @@ import { decodeText } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_SIGNATURE = "age-encryption.org/v1\n";
-/** Names the keys in the header, so that an altered header is not taken for a wrong key. Other programs ignore it. */
+/** The header stanza that lists key fingerprints, so that an altered header is not taken for a wrong key. Other programs ignore it. */
 const FINGERPRINTS_STANZA = "raftkv-keys";
 const MAX_HEADER_BYTES = 64 * 1024;
 const MAX_KEY_FILE_BYTES = 64 * 1024;
@@ -69,7 +69,7 @@ export class ArchiveKey {
         recipients.add(recipient);
         if (isSecret) identities.set(key.toUpperCase(), recipient);
       } catch {
-        // The library's error quotes the key.
+        // Drop the library's error, because it would reveal the key.
         throw refusal(`has no valid age key in line ${at + 1}: "age-keygen -o FILE" creates a key file`);
       }
     }
@@ -78,7 +78,7 @@ export class ArchiveKey {
     return new ArchiveKey(file, identities, [...recipients]);
   }
 
-  /** Takes over the keys that the file has now, unless it is a pipe or is gone. Resolves to them as a key file. Rejects as `read`. */
+  /** Rereads the key file, unless it is a pipe or is gone. Resolves to the keys in key file format. Rejects like `read`. */
   async reload(): Promise<string> {
     if ((await stat(this.file).catch(() => null))?.isFile() === true) {
       const present = await ArchiveKey.read(this.file);
@@ -93,7 +93,7 @@ export class ArchiveKey {
     const encrypter = new Encrypter();
     let fileKey: Uint8Array = new Uint8Array();
     for (const recipient of this.#recipients) encrypter.addRecipient(recipient);
-    // The library gives the file key only to recipients.
+    // A dummy recipient captures the file key, which the library exposes in no other way.
     encrypter.addRecipient({
       wrapFileKey: (key) => {
         fileKey = key;
@@ -146,7 +146,10 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
   return (await reader.peek(AGE_SIGNATURE.length)).toString("latin1") === AGE_SIGNATURE;
 }
 
-/** See ObjectStore.hasOtherKeys. */
+/**
+ * Resolves to whether the object's encryption differs from `key`. Rejects with MissingKey if it is encrypted and `key`
+ * is null.
+ */
 export async function isForOtherKeys(
   key: ArchiveKey | null,
   reader: ChunkReader,

@@ -31,9 +31,9 @@ const LENGTHS_BYTES = 8;
 const BLOCK_HEAD_BYTES = FRAME_HEAD_BYTES + LENGTHS_BYTES + 32;
 const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
-/** Only a larger block is worth the way to another thread. */
+/** Blocks up to this size are compressed synchronously, because a handoff to another thread would cost more. */
 const SMALL_BLOCK_BYTES = 64 * 1024;
-/** Far more than an agent uploads between two listings. */
+/** How many upload sizes are remembered: far more than an agent uploads between two listings. */
 const REMEMBERED_UPLOADS = 10_000;
 
 /**
@@ -127,7 +127,7 @@ async function* packed(name: string, content: ObjectContent, smallBytes: number)
   while (!(await reader.isAtEnd())) {
     const block = await reader.read(BLOCK_BYTES);
     append(await compressed(block, smallBytes), block.length);
-    // A small object is one chunk, and so one write.
+    // A short last block is sent together with the end frame, so that a small object takes one write.
     if (block.length < BLOCK_BYTES) break;
     yield Buffer.concat(unsent);
     unsent = [];

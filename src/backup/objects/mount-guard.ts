@@ -6,7 +6,7 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
-  /** Grows when the path may lead to another directory than at an earlier call. */
+  /** A generation counter, incremented whenever the path may have come to refer to another directory. */
   volume = 0;
   readonly #directory: string;
   readonly #table: MountTable;
@@ -51,7 +51,7 @@ function nearestExisting(path: string): Promise<string> {
   return realpath(path).catch(() => (path === dirname(path) ? path : nearestExisting(dirname(path))));
 }
 
-/** Without Linux's table it compares devices, which does not show a bind mount within one device. */
+/** Resolves to the system's mount points. Without /proc it compares device ids, which misses bind mounts within one device. */
 async function systemMounts(path: string): Promise<readonly string[]> {
   const table = await readFile("/proc/self/mounts", "utf8").catch(() => null);
   if (table !== null) {

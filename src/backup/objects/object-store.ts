@@ -2,9 +2,9 @@ import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 
 export interface StoredObject {
-  /** Such as "a/log/1-9", relative to the archive. */
+  /** The path relative to the archive, such as "a/log/1-9". */
   readonly name: string;
-  /** In bytes, as stored: after compression and encryption. */
+  /** The stored size in bytes, after compression and encryption. */
   readonly size: number;
   /** When it was written, in milliseconds since 1970 on the clock of the storage. */
   readonly modifiedMs: number;
@@ -32,17 +32,20 @@ export interface ObjectStore {
   list(prefix: string): Promise<readonly StoredObject[]>;
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
-  /** Resolves to whether an object is known to be for other keys than a new one would be. Rejects with MissingKey if that would have none. */
+  /**
+   * Resolves to whether an object's encryption keys differ from the store's. Rejects with MissingKey if only the object
+   * has keys.
+   */
   hasOtherKeys?(name: string): Promise<boolean>;
-  /** Ends the failures with ReplacedArchive. */
+  /** Accepts the currently mounted volume, so that calls stop failing with ReplacedArchive. */
   acceptVolume?(): void;
-  /** Returns the same archive for a writer that accepts volumes for itself. */
+  /** Returns another handle to the same archive, with its own `acceptVolume` state. */
   newHandle?(): ObjectStore;
   /** Returns the size that a listing must show for a recent upload of this process. */
   uploadedSize?(name: string): number | undefined;
 }
 
-/** It is damage, unless a new listing no longer has the object: agents merge and remove objects. */
+/** An object was not found. This is damage only if a new listing still has it, because agents merge and remove objects. */
 export class MissingObject extends RaftKvError {
   constructor(store: ObjectStore, name: string) {
     super("corruption", `${store.location}/${name} is missing`);

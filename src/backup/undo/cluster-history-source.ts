@@ -15,11 +15,14 @@ import {
   type StoredKey,
 } from "./history-source.ts";
 
-/** A page is in memory several times while it is decoded. Smaller pages cost the server more, because it counts the remaining keys for each. */
+/**
+ * The target page size. Larger pages use more memory here. Smaller ones load the server, which counts the remaining
+ * keys for each.
+ */
 const PAGE_BYTES = 2 * 1024 * 1024;
 /** A request can only limit the number of keys. If values become larger, a page above this size is refused, and asked for with fewer keys. */
 export const MAX_PAGE_BYTES: number = 2 * PAGE_BYTES;
-/** About what a key takes in memory beside its bytes and its value, which is more than it takes in a message. */
+/** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
 const GROWTH = 8;
@@ -43,13 +46,16 @@ export class ClusterHistorySource implements HistorySource {
       return await this.#history.moment(query);
     } catch (error) {
       if (!isUnknownCall(error) || !("revision" in query)) throw error;
-      // Earlier releases can read at a revision, too. Whether it is compacted shows at the read.
+      // Older servers lack the Moment call, but can read at a revision. The read itself reports a compaction.
       const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
     }
   }
 
-  /** Needs the right to no key. An empty transaction is serializable, so the first call brings the member up to date. */
+  /**
+   * Reads the latest revision without needing key permissions. An empty Txn is serializable, so a linearizable call
+   * comes first.
+   */
   async #latestRevision(): Promise<number> {
     await this.#etcd.call("Cluster/MemberList", { linearizable: true });
     return Number((await this.#etcd.call("KV/Txn", {})).header.revision);
@@ -108,7 +114,7 @@ export class ClusterHistorySource implements HistorySource {
     } while (cursor !== "");
   }
 
-  /** A cluster knows only the leases that it has now. */
+  /** Resolves to the lease's granted TTL, or null if it has ended: a cluster keeps no history of leases. */
   async leaseTtl(lease: LeaseId): Promise<number | null> {
     const { TTL, grantedTTL } = await this.#etcd.call("Lease/LeaseTimeToLive", { ID: String(lease) });
     return Number(TTL) < 0 ? null : Number(grantedTTL);

@@ -31,7 +31,7 @@ export function halvesOf<T>(items: readonly T[]): readonly [readonly T[], readon
   return [items.slice(0, items.length >> 1), items.slice(items.length >> 1)];
 }
 
-/** Takes all steps in one revision, and resolves to it; to null if a guard has failed, and nothing was changed. */
+/** Applies all steps in one revision, and resolves to it; to null if a guard has failed, and nothing was changed. */
 export async function writeGuarded(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],

@@ -22,21 +22,21 @@ export interface StoredKey {
 
 export interface KeysQuery {
   readonly range: KeyRange;
-  /** null: the newest. */
+  /** The revision to read; null for the newest. */
   readonly revision: Revision | null;
-  /** Absent: all keys. */
+  /** The maximum number of keys. Unlimited by default. */
   readonly limit?: number;
-  /** The values may be left empty. */
+  /** Whether the source may omit the values. */
   readonly keysOnly?: boolean;
-  /** Any one member may answer, with what it has. */
+  /** Whether a member may answer from its local state, which may be stale. */
   readonly serializable?: boolean;
-  /** Gets the revision that is read, if `revision` is null. */
+  /** Called with the revision that was chosen, if `revision` is null. */
   readonly onRevision?: (revision: Revision) => void;
 }
 
 export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 
-/** All methods reject with RaftKvError. */
+/** Read access to past revisions. All methods reject with RaftKvError. */
 export interface HistorySource {
   readonly kind: "cluster" | "archive";
   moment(query: MomentQuery): Promise<Moment>;
@@ -53,7 +53,7 @@ export interface FoundPoint {
   readonly revision: Revision;
   /** When the revision was committed. null: unknown. */
   readonly timeMs: number | null;
-  /** The time that was asked for. null: a revision was. */
+  /** The requested time; null if a revision was requested. */
   readonly askedMs: number | null;
   readonly zone: string;
 }
@@ -65,17 +65,21 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
   return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
-/** Resolves to where the changes from `since` on begin; null means all. It is "compacted" if some of them may be gone. */
+/**
+ * Resolves to the starting point of the changes since `since`, or of all for null. Its outcome is "compacted" if some
+ * may be gone.
+ */
 export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<Moment> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
   const moment = await certainMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
-  // The oldest revisions have no time, as after a restore with a bump. So compacted ones may be recent enough.
+  // The oldest revisions have no time, as after a restore with a bump, so changes since that time may have been
+  // compacted.
   const oldest = await past.moment({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }
 
-/** Resolves to the moment of `timeMs`. Rejects with the candidates if a wrong clock leaves it in doubt (H7). */
+/** Resolves to the revision at `timeMs`. Rejects, naming the candidates, if a wrong clock makes the time ambiguous. */
 async function certainMoment(
   past: HistorySource,
   asked: Extract<PastPoint, { kind: "time" }>,
@@ -93,7 +97,7 @@ async function certainMoment(
   }
   if (outcome === "ambiguous") throw ambiguousTime(text(asked.timeMs), revision, lastCandidate);
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
-    // Members of release 0.3 do not notice stamps in the future.
+    // Members of release 0.3 do not detect timestamps in the future, so check the next revision here.
     const next = await past.moment({ revision: revision + 1 });
     if (next.timeMs > nowMs + CLOCK_TOLERANCE_MS)
       throw ambiguousTime(text(asked.timeMs), revision, await newestRevision(past));
@@ -134,7 +138,7 @@ export async function findPoint(
       return found;
     case "future":
       if (!isCluster) throw refuse(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
-      // The leader's clock is behind that of this machine.
+      // The time is in the future only for the leader, whose clock is behind, so use the newest revision.
       if (askedMs !== null && askedMs <= nowMs) return found;
       throw refuse(`${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`);
     case "compacted":

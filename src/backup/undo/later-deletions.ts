@@ -11,9 +11,9 @@ import type { UndoStep } from "./undo-step.ts";
  */
 export class LaterDeletions {
   readonly #keys = new Set<ByteString>();
-  /** The revisions of the undo itself, whose deletions would only fill the memory. */
+  /** The revisions that the undo itself wrote. Their deletions are skipped to save memory. */
   readonly #own: ReadonlySet<Revision>;
-  /** Has all keys that the undo would bring back. null: there are none, or the cluster is too old to have a history. */
+  /** A range that covers all keys to recreate; null if there are none, or the cluster's release has no history calls. */
   #range: KeyRange | null = null;
   #readUntil: Revision;
 
@@ -22,7 +22,7 @@ export class LaterDeletions {
     this.#own = own;
   }
 
-  /** Must be called for all steps before the first `catchUp`. */
+  /** Widens the range to include a step that recreates a key. Call it for all steps before the first `catchUp`. */
   cover({ key, guard }: UndoStep): void {
     if (guard !== 0) return;
     const after = `${key}\0`;

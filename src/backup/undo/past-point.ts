@@ -38,14 +38,14 @@ export function localZone(): string {
   return zoneOf(process.env["TZ"]) ?? "UTC";
 }
 
-/** Returns the zone that a value of TZ means; null if it is unknown. The runtime would take that for UTC. */
+/** Returns the time zone for a value of TZ; null for an unknown value, which the runtime would silently treat as UTC. */
 export function zoneOf(tz: string | undefined): string | null {
   if (tz === undefined) return Temporal.Now.timeZoneId();
   let name = tz.replace(/^:/, "") || "UTC";
   if (name.startsWith("/") && existsSync(name)) name = realpathSync(name);
   const [, sign, hours, minutes = "00"] = POSIX_ZONE.exec(name) ?? [];
   if (hours !== undefined) name = `${sign === "-" ? "+" : "-"}${hours.padStart(2, "0")}:${minutes}`;
-  // Programs disagree about the direction of a bare offset.
+  // Reject a bare offset, because programs disagree about its sign.
   else if (/^[+-]/.test(name)) return null;
   try {
     return new Temporal.ZonedDateTime(0n, name.replace(/^(.*\/zoneinfo[^/]*\/)?(posix\/)?/, "")).timeZoneId;

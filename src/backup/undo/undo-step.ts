@@ -11,7 +11,7 @@ export interface UndoStep {
   /** The value to put. null: the key is to be deleted. */
   readonly value: ByteString | null;
   readonly lease: LeaseId;
-  /** The step is taken only while this is the key's last change. 0: only while the key is missing. */
+  /** The mod revision that the key must still have for the step to apply; 0 if the key must be absent. */
   readonly guard: Revision;
 }
 
@@ -82,7 +82,7 @@ export async function* stepsBetween(
       steps.push(step);
       bytes += key.length + (step.value?.length ?? 0);
     }
-    // An empty batch lets the caller notice an interruption.
+    // Yield regularly even without steps, so that the caller can notice an interruption.
     if ((compared += 1) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
     yield steps;
     [steps, bytes, compared] = [[], 0, 0];

@@ -14,7 +14,7 @@ export type KeyFate = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEn
 
 export const LEFT_ALONE = ["changedAgain", "tooLarge", "leaseEnded"] as const satisfies readonly KeyFate[];
 
-/** Keys of each fate beyond this are only counted. */
+/** The maximum number of keys listed per outcome. Further keys are only counted. */
 const MAX_LISTED = 10_000;
 const MAX_SAMPLES = 20;
 
@@ -33,7 +33,7 @@ export class UndoTally {
     tooLarge: [],
     leaseEnded: [],
   };
-  /** The first writes. */
+  /** The first MAX_SAMPLES writes, for display. */
   readonly samples: UndoStep[] = [];
   /** What all written keys begin with. null: there are none. */
   commonPrefix: ByteString | null = null;

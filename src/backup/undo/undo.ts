@@ -6,6 +6,8 @@
  *           since then makes the transaction fail. Its keys are then read, and it is sent again without those that have changed.
  *
  * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
+ * Example: revision 7 wrote a and b, and revision 9 wrote b again. Undoing 7 requires mod_revision = 7 for each key, so
+ * it restores a in revision 10 and reports b as changed again.
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { isNamed } from "../../client-core/meaning.ts";
@@ -30,17 +32,17 @@ export interface UndoGoal {
 export interface UndoContext {
   readonly etcd: Pick<EtcdClient, "call">;
   readonly cluster: HistorySource;
-  /** Has the old values: the cluster, or its archive. */
+  /** The source of the old values: the cluster, or its archive. */
   readonly source: HistorySource;
   /**
-   * Gets the plan. So memory does not grow with it, the writes are exactly those that the user has agreed to, and a compaction cannot
-   * take the old values away in the middle of them.
+   * The file that stores the plan. It bounds memory, fixes the writes that the user confirmed, and keeps the old values
+   * safe from a compaction during the undo.
    */
   readonly file: BatchFile<UndoStep>;
   readonly signal: AbortSignal;
   /** Resolves to whether a call that has failed `failures` times in a row is sent again, after a pause. */
   readonly mayRetry: (failures: number) => Promise<boolean>;
-  /** Gets the number of keys that a phase has handled. */
+  /** Called with the number of keys that a phase has handled. */
   readonly onProgress: (phase: "reading" | "checking" | "writing", keys: number) => void;
 }
 
@@ -69,7 +71,7 @@ export class Undo {
     this.#deletions = new LaterDeletions(since, this.revisions);
   }
 
-  /** Rejects with RaftKvError. */
+  /** Computes the plan for a goal without changing any key. Rejects with RaftKvError. */
   static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<Undo> {
     const { cluster, source } = context;
     const since = kind === "to" ? await newestRevision(cluster) : revision;
@@ -82,7 +84,7 @@ export class Undo {
     if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
     await undo.#deletions.catchUp(cluster);
     await undo.#inRounds(async (round) => {
-      // The steps of "to" come from the present keys.
+      // Steps for --to were just computed from the current keys, so those need no second read.
       const fates = await Promise.all(round.map((steps) => undo.#fatesOf(steps, kind === "revision")));
       for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
       context.onProgress("checking", undo.planned.total);
@@ -90,7 +92,7 @@ export class Undo {
     return undo;
   }
 
-  /** Rejects with RaftKvError, when no call is in flight any more. */
+  /** Writes the plan. On failure, waits for in-flight calls and then rejects with RaftKvError. */
   async apply(): Promise<void> {
     const { cluster, onProgress } = this.#context;
     this.revisionBefore = await this.#patiently(() => newestRevision(cluster));
@@ -122,14 +124,14 @@ export class Undo {
       waiting = waiting.slice(MAX_IN_FLIGHT);
     };
     for await (const steps of this.#context.file.batches()) {
-      // The last transaction may have room for more steps.
+      // Regroup the last transaction with the new steps, because it may not be full.
       waiting = [...waiting.slice(0, -1), ...transactionsOf([...(waiting.at(-1) ?? []), ...steps])];
       while (waiting.length > MAX_IN_FLIGHT) await next();
     }
     if (waiting.length > 0) await next();
   }
 
-  /** Settles the fate of all steps. `isStale`: some guards are known to fail. */
+  /** Applies the steps, retrying until each is written or skipped. `isStale` means that some guards are known to fail. */
   async #write(all: readonly UndoStep[], isStale = false): Promise<void> {
     const { etcd, cluster } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
@@ -151,14 +153,14 @@ export class Undo {
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
         if (mayBeTooLarge(error) && second !== undefined) {
-          // The cluster has lower limits than the defaults.
+          // Split the transaction, because the cluster has lower limits than the defaults.
           for (const half of halvesOf(steps)) await this.#write(half, mustRead);
           return;
         }
         if (isNamed(error, "resultTooLarge", "messageTooLarge")) return this.applied.add(first, "tooLarge");
         if (isNamed(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leases.delete(lease);
-          // Each such refusal shows that one more lease has ended.
+          // Each refusal means that another lease has ended, so the number of steps bounds these retries.
           if ((refusals += 1) <= all.length) continue;
         }
         if (error.code === "unknownOutcome") isDoubtful = this.hasLostAnswer = true;
@@ -169,7 +171,7 @@ export class Undo {
     }
   }
 
-  /** Without `mustRead`, the guards are taken to hold. */
+  /** Resolves to the outcome of each step. Without `mustRead`, guards are assumed to hold unless a key was deleted since. */
   async #fatesOf(
     steps: readonly UndoStep[],
     mustRead: boolean,

@@ -1,14 +1,18 @@
 /**
- * Decides which objects are old. One clock that is right prevents an early removal: that of the agent, of the storage or of the cluster.
- * On a single machine those are the same clock, so a jump of all three does not count as time that has passed either.
+ * Decides which objects are past the retention period. The clocks of the agent, the storage and the cluster must all
+ * agree, so one correct clock prevents an early removal. On a single machine they are the same clock, so a jump of all
+ * three is ignored too.
+ *
+ * Example: with --keep 7d, an object is one day old when the clock jumps 30 days ahead. The monotonic clock shows no
+ * such time passing, so the object stays.
  */
 import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 
-/** So many steps of more than the period are the pauses of a cluster that seldom writes, and not jumps. */
+/** This many time steps longer than the retention period indicate a rarely written cluster, not clock jumps. */
 const LONG_STEPS = 4;
 
-/** The time of day, which may be wrong, and a time that never jumps. */
+/** The wall clock, which may be wrong, and a monotonic clock. */
 export interface AgentClocks {
   wallMs(): number;
   steadyMs(): number;
@@ -25,9 +29,9 @@ export interface AgeVerdicts {
 export class Ages {
   readonly #clocks: AgentClocks;
   readonly #keepMs: number;
-  /** By the steady clock: since when each fact of the last round has held. */
+  /** For each observation of the last round, the monotonic time since which it has held. */
   #since = new Map<string, number>();
-  /** How far the time of day that is trusted is ahead of the steady clock. */
+  /** The offset of the trusted wall-clock time from the monotonic clock. */
   #offsetMs = Infinity;
 
   constructor(clocks: AgentClocks, keepMs: number) {
@@ -35,7 +39,7 @@ export class Ages {
     this.#keepMs = keepMs;
   }
 
-  /** Begins a round. */
+  /** Returns the age predicates for one maintenance round. */
   judge(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgeVerdicts {
     const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#since];
     this.#since = new Map();
@@ -49,10 +53,13 @@ export class Ages {
       this.#offsetMs = offsetMs;
     const wallMs = steadyMs + this.#offsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
-    // A full archive has no room for the first object of a new history.
+    // A new history on a full disk has no objects yet, so the other histories supply the latest time.
     const witnesses = own.objects.length > 0 ? own.objects : all;
 
-    /** Another machine's time is the latest that the archive shows, and what has passed since this process first saw that. */
+    /**
+     * Returns an age test by a remote clock, estimated as its latest time in the archive plus the time since that was
+     * first seen.
+     */
     const byClock = (name: string, timeOf: TimeOf): HasAge => {
       // An object from the future is at least as old as this process has known it.
       const future = new Map(
@@ -83,8 +90,8 @@ export class Ages {
 }
 
 /**
- * Returns the objects after which the later ones show `keepMs` passing. Any step between two may be a jump from before this process
- * began. So steps of more than `keepMs` count as nothing, and so does the longest of the others.
+ * Returns the objects that later objects show to be at least `keepMs` old. Any time step between two objects may be a
+ * past clock jump, so steps above `keepMs` are ignored, as is the longest remaining step.
  */
 function outlivedOf(
   objects: readonly ArchiveObject[],

@@ -19,19 +19,19 @@ import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { noteForks } from "../archive/forks.ts";
 
-/** Merged objects stay so long beside their copy, for readers that have listed the archive before the merge. */
+/** How long merged objects are kept beside their copy, for readers that listed the archive before the merge. */
 const GRACE_MS = 10 * 60_000;
 const DELETES_AT_ONCE = 8;
-/** Under a retention lock, every delete is refused. A round stops trying after so many in a row. */
+/** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
 const MAX_REFUSALS = 64;
 
 export interface UpkeepOptions {
-  /** It must add the envelope. */
+  /** The archive's store, which must wrap objects in the envelope format. */
   readonly store: ObjectStore;
   /** The period that stays restorable. */
   readonly keepMs: number;
   readonly log: Logger;
-  /** Returns whether an object of the agent's folder may be from another history. Nothing is removed in its favour. */
+  /** Returns whether an object of the agent's folder may be from another history. Such an object never replaces another. */
   readonly isForeign?: (object: ArchiveObject) => boolean;
   /** The default is the clocks of this machine. */
   readonly clock?: AgentClocks;
@@ -54,14 +54,14 @@ export class ArchiveUpkeep {
     this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
   }
 
-  /** How many damaged or unreadable objects it has met. */
+  /** The number of damaged or unreadable objects found so far. */
   get faults(): number {
     return this.#merging.checks.faulty.size;
   }
 
   /**
-   * Runs one round for the cluster that the agent follows. Without `merges` it uploads nothing. Resolves to the last entry that the
-   * archive can restore of it; 0: none. Rejects as the store, after doing what needs no object that has failed.
+   * Runs one maintenance round, and resolves to the history's last restorable index, or 0. Without `merges` it uploads
+   * nothing. After a store error, it finishes the unaffected work and then rejects.
    */
   async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
     const { store, keepMs, log } = this.#options;
@@ -79,7 +79,7 @@ export class ArchiveUpkeep {
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
-    // The newest base of a folder with two histories replaces only one of them. A gap may hide a second history.
+    // Skip folders with a fork, or a gap that may hide one: their newest base replaces only one of the two histories.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await noteForks(store, each, new Map()))) unforked.push(each);
@@ -100,17 +100,18 @@ export class ArchiveUpkeep {
     return own.spans.at(-1)?.last.index ?? 0;
   }
 
-  /** Resolves to whether all are gone. */
+  /** Deletes expired objects in a crash-safe order. Resolves to whether all were deleted. */
   async #deleteExpired(expired: Iterable<ArchiveObject>): Promise<boolean> {
     const { hash = [], base = [], log = [] } = Object.groupBy(expired, ({ kind }) => kind);
-    // A hash without its base would show as a gap. But a hash that is still locked must not keep older objects.
+    // Delete hashes first, because one without its base looks like a gap. Continue even if a retention lock protects
+    // some.
     const areHashesGone = await this.#delete(hash);
     this.#refusals = 0;
-    // If the log went before the bases, a base that is left would pass for the end of an earlier cluster.
+    // Delete bases before logs, or a leftover base would look like the end of an earlier cluster.
     return (await this.#delete(base)) && (await this.#delete(log)) && areHashesGone;
   }
 
-  /** Resolves to whether all are gone. */
+  /** Deletes the objects, and resolves to whether all deletes succeeded. */
   async #delete(objects: readonly Listed[]): Promise<boolean> {
     let deleted = 0;
     const remove = async ({ name }: Listed): Promise<void> => {

@@ -1,6 +1,8 @@
 /**
  * Decides which objects are older than the period that is kept. Every state of the period needs only the newest base from before the
- * period, the anchor, and what follows it. Nothing expires without an intact anchor, so the last state of a quiet cluster stays.
+ * period, the anchor, and what follows it. Nothing expires without an intact anchor, so the last state of an idle
+ * cluster stays. Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The
+ * 12-day base and the log up to the anchor expire.
  */
 import type { ArchiveObject, BaseObject, HistoryCatalogue, Listed } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
@@ -19,12 +21,12 @@ export async function expiredObjects(
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredOf(own, isOld, checks)];
-  // What cannot be read stays: another cluster may have another key.
+  // Unreadable objects are kept, because another cluster may use another encryption key.
   for (const other of others) expired.push(await expiredOf(other, isOld, checks));
   return expired.flat();
 }
 
-/** Returns the notes of a quiet cluster that a later one replaces. A note from the future replaces none that a restore would use. */
+/** Returns the "quiet" notes that a later note supersedes. The newest note that is not from the future is always kept. */
 export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly Listed[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")
@@ -46,7 +48,10 @@ async function expiredOf(
   return [];
 }
 
-/** Another base of the same entry stays: two agents could each choose a different one. */
+/**
+ * Returns the objects that `anchor` makes redundant. Bases at the same index stay, or two agents could delete each
+ * other's choice.
+ */
 function objectsBefore(anchor: BaseObject, { objects }: HistoryCatalogue): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));
 }

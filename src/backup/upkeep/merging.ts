@@ -1,6 +1,7 @@
 /**
  * Merges small log objects in two independent steps: `mergeLogs` writes a larger copy, and `coveredLogs` later finds the objects that
- * intact copies have replaced. An object is removed only in favour of objects that outrank it. So whatever several agents have listed,
+ * intact copies have replaced. An object is removed only in favour of objects that outrank it (more entries, then the
+ * higher name). So whatever several agents have listed,
  * the highest intact object with an entry is never removed.
  */
 import { defined } from "../../base/assert.ts";
@@ -14,9 +15,9 @@ import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 import { continues } from "../archive/log-reading.ts";
 
-/** As stored. A larger object is left as it is. */
+/** Only objects below this stored size are merged. */
 const SMALL_BYTES = 2 * 1024 * 1024;
-/** Of the entries of a merged object. The agent archives nothing while it encodes them. */
+/** The size limit of a merged object's entries. It is low because encoding them blocks the agent. */
 const MERGED_BYTES = LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS = 8;
 const READS_AT_ONCE = 4;
@@ -28,7 +29,7 @@ export interface Merging {
   readonly full: Set<string>;
 }
 
-/** Writes the merged objects that are due. Rejects as the store. */
+/** Writes the merged objects that are due. Store errors propagate. */
 export async function mergeLogs(merging: Merging, cluster: HistoryCatalogue): Promise<void> {
   for (const run of dueRuns(merging, cluster)) {
     let merged = new MergedLog();
@@ -58,7 +59,10 @@ class MergedLog {
     return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MERGED_BYTES;
   }
 
-  /** A merged object must not vouch for entries that had no running checksum, or are of another history. */
+  /**
+   * Returns whether `log` may be appended. A merged object's checksum must not cover unchecksummed entries or another
+   * history.
+   */
   isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
     const last = this.#sources.at(-1);
     if (last === undefined) return true;
@@ -110,7 +114,7 @@ function dueRuns({ checks, full }: Merging, cluster: HistoryCatalogue): readonly
   return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS);
 }
 
-/** An object is merged again only with as much as it has. So an entry is copied a few times, not in every round. */
+/** Drops leading objects that are larger than the rest of the run, so that an entry is not copied again in every round. */
 function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
   let rest = run.reduce((sum, { size }) => sum + size, 0);
   const first = run.findIndex(({ size }) => size <= (rest -= size));

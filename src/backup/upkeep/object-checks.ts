@@ -6,9 +6,9 @@ import type { BaseObject, Listed, LogObject } from "../archive/catalogue.ts";
 import { MissingObject, type ObjectStore } from "../objects/object-store.ts";
 import { MissingKey } from "../objects/encryption.ts";
 
-/** Reads objects before others are removed in their favour, and remembers the damaged ones. */
+/** Verifies objects before the objects that they replace are deleted, and remembers the damaged ones. */
 export class ObjectChecks {
-  /** The names of those that were damaged or unreadable. */
+  /** The names of the objects that were damaged or unreadable. */
   readonly faulty = new Set<string>();
   /** Why an object could not be read. It is tried again in the next round. */
   failure: RaftKvError | null = null;
@@ -25,7 +25,7 @@ export class ObjectChecks {
     return this.#damaged.has(name);
   }
 
-  /** For an object that was written again. */
+  /** Clears the damage mark of an object that was rewritten. */
   forget(name: string): void {
     this.#damaged.delete(name);
   }
@@ -49,7 +49,7 @@ export class ObjectChecks {
     try {
       return await read();
     } catch (error) {
-      // Another agent has removed it since the listing.
+      // A missing object is not damage: another agent removed it after the listing.
       if (error instanceof MissingObject) return null;
       if (!(error instanceof RaftKvError)) throw error;
       this.faulty.add(object.name);

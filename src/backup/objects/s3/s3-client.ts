@@ -16,7 +16,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { pemText } from "../../../net/grpc/tls/tls-pem.ts";
 import { nodeLookup } from "../../../net/dialing/os-network.ts";
 
-/** null: as the variables and the profile of AWS say. */
+/** The S3 connection settings. A null field falls back to the AWS environment variables and profile. */
 export interface S3Settings {
   readonly endpoint: string | null;
   readonly region: string | null;
@@ -134,7 +134,10 @@ async function readCa(file: string): Promise<string> {
   throw wrongSetting(`${file} has no certificate in PEM format`);
 }
 
-/** Values from a Kubernetes secret often end with a line break. An empty variable counts as unset. */
+/**
+ * Returns an environment variable, or undefined if it is empty. It is trimmed, because Kubernetes secrets often end in
+ * a newline.
+ */
 function variable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }

@@ -15,10 +15,10 @@ export interface S3Patience {
 
 export const S3_PATIENCE: S3Patience = { attempts: 5, backoffMs: 200, silenceMs: 10_000 };
 
-/** Limits an attempt that is never silent, such as an endless answer, or that waits for a program with credentials. */
+/** An attempt's total timeout, as a multiple of `silenceMs`. It bounds an endless response or a hung credentials helper. */
 const SILENCES_PER_ATTEMPT = 60;
 
-/** An upload waits longer, because the buffers of the kernel hide its progress. */
+/** An upload's idle timeout, as a multiple of `silenceMs`. It is longer because kernel buffers hide the progress. */
 const SILENCES_PER_WRITE = 3;
 const WRITE_BYTES = 64 * 1024;
 
@@ -43,13 +43,13 @@ export class S3Requests {
     this.#patience = patience;
   }
 
-  /** Rejects with RaftKvError for wrong settings. Sends nothing. */
+  /** Resolves to the cached or a new client, without sending a request. Rejects with RaftKvError for wrong settings. */
   async client(): Promise<S3Client> {
     this.#client ??= await createS3Client(this.#settings, this.#patience.silenceMs, this.#bucketRegion);
     return this.#client;
   }
 
-  /** Rejects with a RaftKvError that begins with "cannot `what`". Its cause is the error of the SDK. */
+  /** Sends a request with retries. Rejects with a RaftKvError that begins with "cannot `what`". Its cause is the error of the SDK. */
   async send<T>(what: string, request: (client: S3Client) => Promise<T>): Promise<T> {
     for (let attempt = 1; ; attempt += 1) {
       const client = await this.client();
@@ -69,7 +69,10 @@ export class S3Requests {
     }
   }
 
-  /** As `send`, for a request with content. It watches the progress itself: Bun's sockets never time out while they have unsent bytes. */
+  /**
+   * Sends a request with a body. It has its own idle timer, because Bun's sockets never time out while they have unsent
+   * bytes.
+   */
   upload<T>(
     what: string,
     chunks: readonly Uint8Array[],
@@ -130,12 +133,12 @@ export function s3ErrorName(error: unknown): string | null {
   return error instanceof RaftKvError && error.cause instanceof S3ServiceException ? error.cause.name : null;
 }
 
-/** Returns the region that a redirect names, or a refusal of the signature. */
+/** Returns the bucket's region as given in a redirect or a signature error, or null. */
 function bucketRegionOf(error: unknown): string | null {
   if (!(error instanceof S3ServiceException)) return null;
   if (![301, 307, 400].includes(error.$metadata.httpStatusCode ?? 0)) return null;
   const region = error.$response?.headers["x-amz-bucket-region"] ?? ("Region" in error ? error.Region : null);
-  // It becomes a part of a host name.
+  // Validate the region, because it becomes part of a host name.
   return typeof region === "string" && /^[a-z\d][a-z\d-]*$/i.test(region) ? region : null;
 }
 
@@ -147,13 +150,13 @@ function isUntrusted(error: unknown): boolean {
   return error instanceof Error && "code" in error && /CERT|UNABLE_TO_VERIFY/.test(String(error.code));
 }
 
-/** Only "unavailable" is retried. */
+/** Maps an SDK error to an error code. Only "unavailable" is retried. */
 function codeOf(error: unknown): ErrorCode {
   if (isUntrusted(error)) return "failedPrecondition";
   if (!(error instanceof S3ServiceException)) return "unavailable";
   const status = error.$metadata.httpStatusCode ?? 500;
   if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
-  // After RequestTimeTooSkewed, the SDK signs with the time of the server.
+  // RequestTimeTooSkewed is transient, because the SDK then signs with the server's time.
   const isPassing = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
   if (isPassing || isExpired(error) || [200, 408, 412, 429].includes(status) || status >= 500)
     return "unavailable";

@@ -33,7 +33,7 @@ const MIN_PART_MIB = 8;
 /** S3 accepts 10,000 parts. The rest is a margin for the envelope. */
 const PLANNED_PARTS = 9000;
 const PARTS_IN_FLIGHT = 2;
-/** The parts of an upload that a dead agent has left are invisible, but are billed. */
+/** Multipart uploads older than this are aborted, because the parts left by a dead agent are invisible but billed. */
 const ABANDONED_MS = 24 * 3_600_000;
 
 interface Target {
@@ -45,7 +45,7 @@ export class S3Store implements ObjectStore {
   readonly location: string;
   readonly #requests: S3Requests;
   readonly #bucket: string;
-  /** Empty, or with a slash at its end. */
+  /** The archive's key prefix in the bucket: empty, or ending in a slash. */
   readonly #prefix: string;
 
   private constructor(location: string, requests: S3Requests) {
@@ -70,7 +70,7 @@ export class S3Store implements ObjectStore {
   async put(name: string, content: ObjectContent, expectedBytes: number = 0): Promise<void> {
     const [target, what] = [this.#targetOf(name), `write ${this.location}/${name}`];
     await using reader = new ChunkReader(content);
-    // R2 refuses parts of different sizes.
+    // The part size is fixed up front, because Cloudflare R2 refuses parts of different sizes.
     const partBytes = MIB * Math.max(MIN_PART_MIB, Math.ceil(expectedBytes / PLANNED_PARTS / MIB));
     const first = await reader.readChunks(partBytes);
     if (!(await reader.isAtEnd()))
@@ -80,12 +80,12 @@ export class S3Store implements ObjectStore {
     );
   }
 
-  /** Continues a download that breaks off. */
+  /** Yields an object's content, resuming an interrupted download with a range request. */
   async *get(name: string): AsyncGenerator<Uint8Array> {
     const what = `read ${this.location}/${name}`;
     let first: GetObjectCommandOutput | null = null;
     for (let position = 0, attempt = 1; position !== first?.ContentLength; attempt += 1) {
-      // Another agent may have written the object again, with other bytes if it is encrypted.
+      // Resume only with the same ETag: another agent may have rewritten the object with different ciphertext.
       const rest = position === 0 ? {} : { Range: `bytes=${position}-`, IfMatch: first?.ETag };
       const response: GetObjectCommandOutput = await this.#requests
         .send(what, (s3) => s3.send(new GetObjectCommand({ ...this.#targetOf(name), ...rest })))
@@ -166,18 +166,18 @@ export class S3Store implements ObjectStore {
     try {
       for (let chunks = first; chunks.length > 0;) {
         const part = this.#putPart(what, upload, parts.length + 1, chunks);
-        // It is awaited later.
+        // Avoid an unhandled rejection until the part is awaited below.
         part.catch(() => {});
         parts.push(part);
         await parts.at(-PARTS_IN_FLIGHT);
-        // Parts live long enough to escape the quick collections, and would pile up.
+        // Force a full garbage collection, because parts survive the minor collections and would pile up.
         if (parts.length % PARTS_IN_FLIGHT === 0) Bun.gc(true);
         chunks = await nextPart();
       }
       const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
       await this.#requests.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));
     } catch (error) {
-      // A part that arrives after the abort would stay.
+      // Wait for in-flight parts, because S3 keeps a part that arrives after the abort.
       await Promise.allSettled(parts);
       await this.#abort(what, target, UploadId).catch(nullIfExpected);
       throw error;
@@ -196,7 +196,7 @@ export class S3Store implements ObjectStore {
     return { PartNumber, ETag };
   }
 
-  /** Looks only into the folder of `target`, because other programs may use the bucket. */
+  /** Aborts stale multipart uploads, only in the folder of `target`, because other programs may use the bucket. */
   async #abortAbandoned(what: string, { Bucket, Key }: Target): Promise<void> {
     const Prefix = Key.slice(0, Key.lastIndexOf("/") + 1);
     if (Prefix === "") return;
