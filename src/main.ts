@@ -14,13 +14,13 @@ import { selfCommand } from "./base/process/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
 import { hasOption } from "./cli/has-option.ts";
 
-/** Lets the log be written, and keeps damage that returns at once from taking a whole CPU. */
+/** The pause before a restart. It lets the log flush, and keeps recurring damage from causing a busy loop. */
 const RESTART_PAUSE_MS = 500;
 const UNSAFE = "stopping because it is not safe to continue";
 const NO_JIT =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
-// A function, because a compiled executable may not be able to await at the top level of a module.
+// main is a function because a compiled executable may not be able to await at the top level of a module.
 void main();
 
 async function main(): Promise<void> {
@@ -34,7 +34,7 @@ async function main(): Promise<void> {
     process.exit(result.exitCode);
   } catch (error) {
     const { exitCode, output } = failed(error);
-    // If this cannot be printed either, the exit code has to do.
+    // If the error cannot be printed, the exit code still reports the failure.
     await print(output, asJson).catch(() => {});
     process.exit(exitCode);
   }
@@ -100,7 +100,7 @@ async function startAgain(log: Logger, error: NeedsRebuildError, signal: AbortSi
   );
 }
 
-/** A damaged file is no bug, wherever it is found, and a stack would hide the file's name. */
+/** Logs a fatal error. File damage is not a bug, so it is logged without a stack, which would hide the file's name. */
 function logEnd(log: Logger, message: string, error: unknown): void {
   if (!isDamage(error)) return log.error(message, { error });
   log.error(UNSAFE, { error: { code: error.code, message: error.message } });
@@ -123,7 +123,7 @@ function firstSignal(): AbortSignal {
   return controller.signal;
 }
 
-/** Tells whether the process was started with nohup, to continue when its terminal closes. A handler would undo that. */
+/** Returns whether SIGHUP is ignored, as under nohup. Installing a handler would undo that. */
 function isHangupIgnored(): boolean {
   if (process.platform !== "linux") return false;
   const mask = /^SigIgn:\s*(\w+)$/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1] ?? "0";
@@ -137,7 +137,7 @@ function aborted(signal: AbortSignal): Promise<void> {
   });
 }
 
-/** After a bug nothing in memory can be trusted. The process ends, and the next one continues from the disk. */
+/** Exits on uncaught errors. Memory cannot be trusted after a bug, and the next process recovers from disk. */
 function exitOnBugs(log: (error: unknown) => void): void {
   for (const event of ["uncaughtException", "unhandledRejection"] as const) {
     process.on(event, (error: unknown) => {

@@ -166,7 +166,7 @@ const ALL_COMMANDS: readonly CliCommand[] = [
   chartSecretsCommand,
 ];
 
-/** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */
+/** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
 export async function runCommandLine(typed: readonly string[]): Promise<CommandResult> {
   const leading = optionsBeforeCommand(typed);
   const args = currentSpelling(typed.slice(leading.length));
@@ -188,7 +188,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
     const result = await command.run([...leading, ...args.slice(command.name.split(" ").length)]);
     return hasOption(typed, "--json") ? withOldFields(command.name, result) : result;
   }
-  // Such as "member" for "member list" and "member add".
+  // The first word may name a group of commands, such as "member".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
   const names = Object.values(COMMANDS).flatMap((commands) => commands.map(({ name }) => name));
   if (group.length === 0) {

@@ -3,9 +3,9 @@ import { hasOption } from "./has-option.ts";
 import { currentSpelling } from "./legacy/spellings.ts";
 import type { CommandResult } from "./shared/result.ts";
 
-/** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */
+/** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
 export async function dispatch(args: readonly string[]): Promise<CommandResult> {
-  // Only the usual starts of a member have a short cut. The whole command line knows them, too.
+  // Fast paths for the usual ways to start a member. The full parser below handles every form.
   const isPlain = !hasOption(args, "--help", "-h", "--version", "--json");
   if (isPlain && args[0] === "etcd") {
     const { etcdCommand } = await import("./commands/serve/etcd.ts");

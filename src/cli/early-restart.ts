@@ -1,6 +1,6 @@
 /**
- * A process that needs other settings of the runtime starts again to get them. Importing this module does that at once. It must be the
- * first import of the program, or the other modules would be loaded twice.
+ * Re-executes the process on import if it needs other runtime settings. This must be the program's first import, or the
+ * other modules would be loaded twice.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
@@ -22,7 +22,7 @@ function forbidsOvercommit(): boolean {
   }
 }
 
-/** Lets `pgrep etcd` find this process. Linux names it after the executed file, which is not the link after a second start. */
+/** Lets `pgrep etcd` find this process. Linux names it after the executed file, which is not the link after a re-exec. */
 function takeEtcdName(): void {
   try {
     writeFileSync("/proc/self/comm", "etcd", { flag: "r+" });

@@ -36,12 +36,15 @@ export const CHECK_FLAG: Parameter<boolean> = flag(
 const STDERR = 2;
 const NO_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
 
-/** Also where a flag before it lacks its value: a slip must not start a conversion. */
+/**
+ * Returns whether `arg` is --check. It counts even after a flag that lacks its value, so that a typo cannot start a
+ * conversion.
+ */
 export function isCheckFlag(arg: string): boolean {
   return /^--?check(?:=(?:1|t|true))?$/i.test(arg);
 }
 
-/** The exit code is 1 if anything would be refused. The warnings of a start go to stderr. */
+/** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
 export async function checkStart(args: readonly string[]): Promise<Done> {
   configureLogging("warn", { descriptors: [STDERR], format: "console" });
   const findings: Findings = { refusals: [], warnings: [] };
@@ -60,7 +63,7 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
   );
 }
 
-/** Resolves as `checkPeerPort`. */
+/** Validates the flags into `findings`. Resolves to whether the peer port requires certificates. */
 async function checkFlags(settings: Settings, findings: Findings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
   warnOfIgnored(settings);
@@ -98,7 +101,7 @@ async function checkFiles(flags: Flags, provesMembers: boolean, findings: Findin
   return NO_PLAN;
 }
 
-/** Resolves to null after adding a refusal. */
+/** Runs one check. An expected error is added to the refusals, and the result is then null. */
 async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promise<T | null> {
   try {
     return await step();
@@ -114,7 +117,7 @@ async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promi
 }
 
 function report(findings: Findings, { cluster, data, isIncomplete }: ConversionPlan): Done {
-  // Two steps can fail for one reason.
+  // Deduplicate the refusals, because two checks can fail for the same reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
   const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({
     name: Buffer.from(cluster?.attributes.get(id)?.name ?? "", "latin1").toString(),

@@ -6,10 +6,10 @@ import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
 import type { ServerOptions } from "../../server/options.ts";
 import type { Flags } from "./flag-table.ts";
 
-/** What etcd takes for --auth-token-ttl=0. */
+/** The token TTL that etcd uses for --auth-token-ttl=0. */
 const DEFAULT_TOKEN_SECONDS = 300;
 
-/** Rejects with RaftKvError if the keys for tokens cannot be used. */
+/** Converts the limit and token flags to server options. Rejects with RaftKvError for unusable JWT keys. */
 export async function clientLimitsOf(
   flags: Flags,
 ): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "bcryptCost" | "servesJson">> {
@@ -33,7 +33,7 @@ export async function clientLimitsOf(
   };
 }
 
-/** As in etcd, a cost that bcrypt does not have is replaced by the default. */
+/** Returns --bcrypt-cost or, as in etcd, the default if it is out of range. */
 function bcryptCostOf({ "bcrypt-cost": given }: Flags): number {
   if (given >= 4 && given <= 31) return given;
   createLogger("server").warn("--bcrypt-cost is not from 4 to 31: the default is used", { given });
@@ -45,7 +45,7 @@ async function tokensOf({
   "auth-token-ttl": seconds,
 }: Flags): Promise<ServerOptions["tokens"]> {
   if (kind.kind === "jwt") return { lifetimeMs: kind.lifetimeMs, jwt: await loadJwtKeys(kind) };
-  // Ten years: the end of a token must remain an exact number.
+  // Cap the lifetime at ten years, so that the expiry time stays a safe integer.
   const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_SECONDS, 315_360_000);
   return seconds === null ? {} : { lifetimeMs, isRenewedByUse: true };
 }

@@ -1,15 +1,15 @@
-/** Turns etcd's configuration file, in YAML or JSON, into the flags that say the same. */
+/** Turns etcd's configuration file, in YAML or JSON, into the equivalent flags. */
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { HONOURED } from "./flag-table.ts";
 import { readYamlFile } from "./yaml-file.ts";
 
 export interface Setting {
-  /** Of the flag, without dashes in front. */
+  /** The flag's name, without leading dashes. */
   readonly name: string;
-  /** As it would be typed after the flag. */
+  /** The value, as it would be typed after the flag. */
   readonly text: string;
-  /** What error messages call it. */
+  /** Where the setting came from, for error messages. */
   readonly source: string;
   /** Whether a bad value is only logged (legacy/tolerance.ts). */
   readonly isTolerated?: boolean;
@@ -57,7 +57,7 @@ function parseFile(path: string): unknown {
   }
 }
 
-/** Go matches keys in any letter case. */
+/** Returns a mapping's entries with lowercased keys, because etcd matches keys case-insensitively. */
 function entriesOf(value: unknown, source: string): readonly (readonly [key: string, value: unknown])[] {
   if (value === null || value === undefined) return [];
   if (typeof value !== "object" || Array.isArray(value)) {

@@ -1,5 +1,5 @@
 /**
- * Every flag of etcd 3.4 to 3.7: honoured, without meaning here, or refused. --help and docs/etcd-flags.md are made from this. Names
+ * Every flag of etcd 3.4 to 3.7: supported, ignored or refused. --help and docs/etcd-flags.md are made from this. Names
  * are written without the prefix "experimental-", which several had before 3.6.
  */
 import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
@@ -29,13 +29,13 @@ export interface Settings {
   readonly flags: Flags;
   /** For each flag that was given, its spelling or its variable. */
   readonly sources: ReadonlyMap<string, string>;
-  /** The variables that begin with ETCD_, and mean nothing. */
+  /** The ETCD_* variables that match no flag. */
   readonly unknownVariables: readonly string[];
-  /** The names of the settings that have no effect, by the reason. */
+  /** The names of the settings that have no effect, grouped by reason. */
   readonly ignored: ReadonlyMap<string, readonly string[]>;
-  /** The names of those that must not keep the member from starting (legacy/tolerance.ts). */
+  /** The names of settings whose invalid values are only logged (legacy/tolerance.ts). */
   readonly tolerated: ReadonlySet<string>;
-  /** Why a member without data must not start; null: it may. */
+  /** The error that stops the member if it has no data yet, or null. */
   readonly refusalWithoutData: string | null;
 }
 
@@ -43,7 +43,7 @@ function onUnlessFalse(help: string): Parameter<boolean> {
   return { ...flag(help), default: "true" };
 }
 
-/** null: it is not given. */
+/** Declares a boolean flag whose value is null when it is not given. */
 function optionalFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
@@ -299,7 +299,7 @@ export interface WithoutMeaning {
   readonly gates?: readonly string[];
 }
 
-/** These are accepted, and logged with the reason. */
+/** Flags that are accepted but ignored. Each is logged with its reason. */
 export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   {
     reason: "RaftKV has no bbolt database, and frees space by itself",
@@ -422,14 +422,14 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
 export interface Refused {
   readonly instead: string;
   readonly options?: readonly string[];
-  /** Values that ask for nothing, beside the empty one. */
+  /** Values that turn the feature off, and so are accepted like an empty value. */
   readonly harmless?: readonly string[];
-  /** Why a member that has data starts all the same. Absent: it does not. */
+  /** If set, a member that has data only logs this reason and starts anyway. */
   readonly unusedWithData?: string;
   readonly subcommands?: readonly string[];
 }
 
-/** With one of these the member does not start. */
+/** Unsupported flags and subcommands that prevent the member from starting. */
 export const REFUSED: readonly Refused[] = [
   {
     instead:

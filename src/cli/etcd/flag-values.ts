@@ -6,7 +6,7 @@ import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts"
 
 type List<T> = readonly [T, ...T[]];
 
-/** Items that are empty or repeated are dropped: templates leave such commas. */
+/** Returns a reader of comma-separated lists. It drops empty and repeated items, which templates often produce. */
 function listOf<T>(expected: string, parse: (text: string) => T | null): ValueReader<List<T>> {
   return {
     expected,
@@ -20,9 +20,9 @@ function listOf<T>(expected: string, parse: (text: string) => T | null): ValueRe
 
 export interface NamedUrl extends ServerUrl {
   readonly name: string;
-  /** The pattern from which it was made. */
+  /** The --initial-cluster pattern with {n} that produced this URL. */
   readonly pattern?: string;
-  /** Orders the first members, if they do not know each other's names. */
+  /** Orders the initial members when they do not know each other's names, as with SRV discovery. */
   readonly sortKey?: string;
 }
 
@@ -32,7 +32,7 @@ function parseAnyUrl(text: string): ServerUrl | null {
   return parseSocketUrl(text) ?? parseUrl(bare.replace(/^https?:/i, (scheme) => scheme.toLowerCase()));
 }
 
-/** The other members must be able to read the URL. */
+/** Parses a peer URL. It must survive formatting and parsing again, because other members receive it as text. */
 function parsePeerUrl(text: string): ServerUrl | null {
   const url = parseAnyUrl(text);
   return url === null ? null : parseUrl(formatUrl(url));
@@ -70,7 +70,7 @@ export function memberAt(pattern: string, ordinal: number): NamedUrl | null {
   return url && { ...url, pattern };
 }
 
-/** A pattern stands for the members 0 to 2. */
+/** Reads --initial-cluster. A pattern with {n} expands to the members 0 to 2. */
 export const namedUrls: ValueReader<List<NamedUrl>> = {
   expected:
     "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380, or one pattern such as m{n}=http://m{n}.example:2380",
@@ -98,7 +98,7 @@ export const label: ValueReader<string> = {
   read: (text) => (/^\P{Cc}{1,250}$/u.test(text) ? text : null),
 };
 
-/** Go reads 0x10, 0o20, 020, 0b10000 and 1_6 as 16. */
+/** Parses an integer in Go syntax, where 0x10, 0o20, 020, 0b10000 and 1_6 all mean 16. */
 function parseGoInteger(text: string): number | null {
   const [, sign, digits] = /^([+-]?)(\d(?:_?[\da-fox])*)$/i.exec(text) ?? [];
   if (digits === undefined || /^\d[\d_]*e/i.test(digits)) return null;
@@ -107,7 +107,7 @@ function parseGoInteger(text: string): number | null {
   return sign === "-" ? 0 - value : value;
 }
 
-/** Without `max`, any larger number counts as the largest that is exact. */
+/** Returns a reader of Go integers from `min` to `max`. Values are clamped to Number.MAX_SAFE_INTEGER. */
 export function goInteger(min: number, max: number = Infinity): ValueReader<number> {
   return {
     expected: max === Infinity ? `an integer of at least ${min}` : `an integer from ${min} to ${max}`,

@@ -39,7 +39,7 @@ const KNOWN: ReadonlySet<string> = new Set([
   GATES,
 ]);
 
-/** These are no flags. Container images set ETCD_VERSION to a number. */
+/** ETCD_* variables that are not flags. Container images set ETCD_VERSION to a number. */
 const OTHER_VARIABLES: ReadonlySet<string> = new Set([
   "ETCD_VERSION",
   "ETCD_ROOT_PASSWORD",
@@ -49,10 +49,10 @@ const OTHER_VARIABLES: ReadonlySet<string> = new Set([
 /** etcd takes this value as "not given", whatever the member's name and URLs are. */
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
-/** Flags win over variables, and a file replaces both. Throws UsageError. */
+/** Parses etcd's settings. Flags override variables, and --config-file replaces both. Throws UsageError. */
 export function readFlags(args: readonly string[], environment: Environment): Settings {
   const typed = byName(fromArguments(args));
-  // The version is printed whatever else is wrong.
+  // With --version, skip the variables and the config file, so that their errors cannot block it.
   const isVersion = isTrue(typed.get("version"));
   const outer = isVersion ? typed : byName([...fromEnvironment(environment), ...typed.values()]);
   const path = isVersion ? "" : (outer.get("config-file")?.text ?? "");
@@ -125,12 +125,12 @@ function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: st
   });
 }
 
-/** Later settings win. Several flags had a prefix before etcd 3.6. */
+/** Indexes settings by name, without the "experimental-" prefix. Later settings win. */
 function byName(settings: Iterable<Setting>): Map<string, Setting> {
   const all = new Map<string, Setting>();
   for (const setting of settings) {
     const name = currentName(setting.name);
-    // Unlike other flags, this one adds up.
+    // Repeated --feature-gates accumulate instead of overriding each other.
     const earlier = name === GATES ? `${all.get(name)?.text ?? ""},` : "";
     all.set(name, { ...setting, name, text: earlier + setting.text });
   }
@@ -148,7 +148,7 @@ function flagOf(variable: string): string | null {
   return KNOWN.has(currentName(name)) ? name : null;
 }
 
-/** Such a variable is no error: other programs set ETCD_IMAGE and ETCD_SERVICE_HOST. */
+/** Returns whether an ETCD_* variable matches no flag. That is not an error: other programs set ETCD_IMAGE, for example. */
 function isUnknownVariable(variable: string): boolean {
   return variable.startsWith("ETCD_") && !OTHER_VARIABLES.has(variable) && flagOf(variable) === null;
 }
@@ -185,7 +185,7 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
   }
 }
 
-/** Returns what the setting names in vain, and why. Throws UsageError if it is refused. */
+/** Returns the ignored flag or feature gates of a setting, with reasons. Throws UsageError if the setting is refused. */
 function withoutEffect(setting: Setting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;
   if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];

@@ -17,7 +17,7 @@ import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
 import type { Creation, ManualIntent, Origin } from "../../server/lifecycle/model/intent.ts";
 import type { Conversion } from "../../server/options.ts";
 
-/** As in etcd: the name of a new pod can take a while to appear in DNS. */
+/** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
 const RESOLVE_MS = 30_000;
 const RESOLVE_PAUSE_MS = 1000;
 
@@ -32,13 +32,16 @@ export async function conversionOf(flags: Flags, directory: string): Promise<Con
   return { etcd, ...convertedMembers(etcd, flags["force-new-cluster"]) };
 }
 
-/** Rejects with UsageError and RaftKvError. */
+/**
+ * Builds the intent (how to start, bootstrap or join) of a member without --auto-join. Rejects with UsageError or
+ * RaftKvError.
+ */
 export async function manualIntentOf(
   flags: Flags,
   directory: string,
   stop: AbortSignal,
 ): Promise<ManualIntent> {
-  // Refuses half of a bump, and --at without an archive, also where they would have no effect.
+  // `originOf` validates --bump-revision, --mark-compacted and --at even where they have no effect.
   const { bump } = originOf(flags);
   const listed = initialUrls(flags).filter(({ name }) => name === flags.name);
   const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
@@ -52,7 +55,7 @@ export async function manualIntentOf(
   };
 }
 
-/** The bump of a force asks for no restore. */
+/** Clears a --bump-revision that belongs to --force-new-cluster, so that it is not mistaken for a restore request. */
 function withoutForcedBump(flags: Flags): Flags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
@@ -69,7 +72,7 @@ async function creationIn(flags: Flags, directory: string, stop: AbortSignal): P
     return null;
   }
   await warnOfUnusedLog(flags, directory);
-  // With --auto-rejoin, wrong flags matter only if no cluster lists the member.
+  // Defer a usage error: with --auto-rejoin it matters only if no cluster lists the member.
   return creationOfFlags(flags, stop).catch((error: unknown): Creation => {
     if (error instanceof UsageError) return { kind: "invalid", error };
     throw error;
@@ -97,13 +100,16 @@ export async function creationOfFlags(flags: Flags, stop: AbortSignal): Promise<
   return { kind: "bootstrap", id, members, origin: originOf(flags), sharedFlags: "flags" };
 }
 
-/** Throws UsageError. */
+/** Returns what a new cluster starts from: its token, backup and revision bump. Throws UsageError. */
 export function originOf(flags: Flags): Origin {
   const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
   return { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump: bumpOf(flags) };
 }
 
-/** Rejects with UsageError if the member would need discovery. Without it, each member would bootstrap a cluster of its own. */
+/**
+ * Rejects with UsageError if a member without data has unusable discovery flags. Ignoring them would bootstrap separate
+ * clusters.
+ */
 export async function checkDiscovery({ refusalWithoutData }: Settings, directory: string): Promise<void> {
   if (refusalWithoutData !== null && !(await hasData(directory))) throw new UsageError(refusalWithoutData);
 }
@@ -120,7 +126,7 @@ export function contactsOf(flags: Flags): readonly string[] {
     .map(formatAddress);
 }
 
-/** As in etcd, a host name stands for its addresses. Rejects with UsageError. */
+/** Rejects with UsageError unless `url` is among `listed`. As in etcd, host names are compared by their IP addresses. */
 async function requireListed(
   url: ServerUrl,
   listed: readonly ServerUrl[],
@@ -145,13 +151,16 @@ async function requireListed(
   }
 }
 
-/** Not an error: a service manager starts a member with the same flags every time (B4). */
+/** Warns that restore flags were ignored. This is not an error, because a service manager reuses the flags at every start. */
 function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
   if (restore !== null || bump > 0)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }
 
-/** etcd may rebuild a member from its log alone. Not an error: a conversion leaves the log there, too. */
+/**
+ * Warns of a WAL without a database, which etcd could rebuild from. This is not an error, because a conversion leaves
+ * one too.
+ */
 async function warnOfUnusedLog({ "wal-dir": logDirectory }: Flags, directory: string): Promise<void> {
   if (logDirectory === null || (await logFilesIn(new OsFileSystem(), logDirectory)).length === 0) return;
   const why = `${directory} has no database of etcd, so this member begins without data`;

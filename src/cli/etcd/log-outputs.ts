@@ -9,7 +9,7 @@ import { tolerating } from "../legacy/tolerance.ts";
 import type { Flags, Settings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 
-/** Under systemd, stderr leads to the journal. The files in /dev cannot be opened then, because it is a socket. */
+/** The file descriptors of the standard log targets. Under systemd they are journal sockets, so /dev/stderr cannot be opened. */
 const STREAMS: ReadonlyMap<string, number> = new Map([
   ["stdout", 1],
   ["/dev/stdout", 1],
@@ -22,14 +22,14 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
 const DEFAULT_MAX_MIB = 100;
 const DAY_MS = 86_400_000;
 
-/** Resolves to what `use` makes of the flags, without those for logging that it refuses and that are tolerated. */
+/** Calls `use` with the flags, and retries with defaults if it rejects logging flags that release 0.1 ignored. */
 export function withUsableLogFlags<T>(settings: Settings, use: (flags: Flags) => T): Promise<T> {
   return tolerating(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
     tolerating({ ...settings, flags }, ["enable-log-rotation"], use),
   );
 }
 
-/** Throws UsageError, and RaftKvError "io". */
+/** Opens the configured log targets. Throws UsageError or RaftKvError "io". */
 export function openLogOutputs(flags: Flags): LogOutputs {
   const [{ streams, files, rotation }, format] = [targetsOf(flags), flags["log-format"]];
   if (rotation === null) {
@@ -40,11 +40,11 @@ export function openLogOutputs(flags: Flags): LogOutputs {
   return { descriptors: streams, rotated, format };
 }
 
-/** Throws as `openLogOutputs`, but opens nothing. */
+/** Checks that the log targets are writable, without opening them. Throws like `openLogOutputs`. */
 export function checkLogOutputs(flags: Flags): void {
   const { files, rotation } = targetsOf(flags);
   const check = (path: string): void => {
-    // Rotation creates directories.
+    // Rotation creates missing directories, so only the nearest existing one must be writable.
     if (existsSync(path)) accessSync(path, constants.W_OK);
     else if (rotation === null) accessSync(dirname(path), constants.W_OK);
     else check(dirname(path));
@@ -64,7 +64,7 @@ function targetsOf(flags: Flags): Targets {
   const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];
   const files = targets.filter((target) => !STREAMS.has(target));
   if (!flags["enable-log-rotation"]) return { streams, files, rotation: null };
-  // etcd lets the other targets without a file pass.
+  // As in etcd, other targets without a file, such as systemd/journal, are accepted.
   if (files.length > 1 || ["default", "stderr", "stdout"].includes(targets.join())) {
     throw new UsageError("--enable-log-rotation needs exactly one file in --log-outputs");
   }
@@ -81,7 +81,10 @@ function openLog<T>(target: string, open: (path: string) => T): T {
   }
 }
 
-/** As in Go, keys have any letter case, unknown ones are ignored, and 0 means the default. */
+/**
+ * Parses --log-rotation-config-json. As in etcd, keys are case-insensitive, unknown keys are ignored, and 0 means the
+ * default.
+ */
 function rotationOf(json: string): Rotation {
   let parsed: unknown;
   try {

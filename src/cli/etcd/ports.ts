@@ -38,12 +38,12 @@ export async function peerPort(flags: Flags, directory: string): Promise<PeerOpt
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
-  // The others call this port while the member gets its files.
+  // The advertised port is the main one, because peers call it while this member is still getting its files.
   const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
   const { port, isTls } = urls.find((url) => isAlike(url, advertised)) ?? urls[0];
   const isMain = (url: ServerUrl): boolean => isAlike(url, { port, isTls });
   const initial = flags["initial-cluster"] ?? [];
-  // With http, the certificate is for calling the members that have https already.
+  // A member that listens on http still needs its certificate to call peers that have moved to https.
   const hasCertificate =
     flags["peer-auto-tls"] || (flags["peer-cert-file"] !== null && hasCa(flags, "peer-"));
   const withoutTls = (error: unknown): null => {
@@ -79,7 +79,7 @@ export async function peerPort(flags: Flags, directory: string): Promise<PeerOpt
   };
 }
 
-/** `hosts` returns those of the members. */
+/** Builds the TLS settings for incoming and outgoing peer connections. `hosts` returns the members' hosts. */
 async function peerTls(flags: Flags, directory: string, hosts: PeerUrls["hosts"]): Promise<PeerTls> {
   const verifies = hasCa(flags, "peer-");
   if (!verifies && flags["peer-cert-file"] !== null) {
@@ -131,7 +131,7 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
   checkClientUrls(flags);
   const all = [...clients, ...http, ...metrics];
   const tls = all.some(({ isTls }) => isTls) ? await clientPortTls(flags, directory) : null;
-  // As in etcd, a misspelled cipher suite is refused also without TLS.
+  // Validate cipher suites even without TLS, as etcd does.
   if (tls === null) protocolOf(flags);
   const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
     // One address can have both http and https.
@@ -157,7 +157,7 @@ export async function checkPeerPort(flags: Flags, directory: string): Promise<bo
   return false;
 }
 
-/** Rejects as `clientPorts`, but creates no certificate. */
+/** Validates the client port flags like `clientPorts`, without creating a certificate. */
 export async function checkClientPorts(flags: Flags, directory: string): Promise<void> {
   if (!createsCertificate(flags, "")) return void (await clientPorts(flags, directory));
   checkClientUrls(flags);
@@ -206,7 +206,7 @@ function placeOf(url: ServerUrl): string {
   return formatUrl(url).replace(/^\w+:\/\//, "");
 }
 
-/** Returns where to listen for `urls`. The hosts of `all` other URLs are left to those. */
+/** Returns the hosts to bind for `urls`. "localhost" leaves out ::1 if another URL in `all` binds it. */
 function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonly string[] {
   return urls.flatMap(({ host, port, socketPath }) => {
     if (socketPath !== undefined) return [socketHost(socketPath)];

@@ -16,9 +16,9 @@ import { hasData } from "./initial-cluster.ts";
 import type { Place } from "./peers/own-place.ts";
 import { hasCa } from "./tls-flags.ts";
 
-/** Rejects with UsageError, unless the member has data: the password only matters for a new cluster. */
+/** Resolves to root's initial password, or null. A bad one is a UsageError only without data, as only a new cluster uses it. */
 export async function rootPasswordOf(flags: Flags, environment: Environment): Promise<ByteString | null> {
-  // Bitnami's entry script sets this. It adds root itself, and fails if it must log in for that.
+  // Under Bitnami's entry script, leave root to the script, which fails if authentication is already enabled.
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
@@ -44,7 +44,10 @@ function rootPasswordIn(path: string): string | undefined {
   return lines[0];
 }
 
-/** Returns a system in which the member proves itself with the given secret; null: none is given. Throws UsageError, also if one is needed and missing. */
+/**
+ * Returns a System that authenticates with the configured cluster secret; null without one. Throws UsageError if the
+ * secret is too short, or required but missing.
+ */
 export function systemWithSecret({ flags, found }: Place, environment: Environment): System | null {
   const path = flags["secret-file"];
   const text =

@@ -5,7 +5,8 @@ const MAX_TICK_MS = 50;
 
 /**
  * Turns etcd's times into multiples of a tick. Heartbeats are rounded down, and the election timeout up. It lasts at least two
- * heartbeats: otherwise followers would depose a healthy leader.
+ * heartbeats: otherwise followers would depose a healthy leader. Example: 125 ms and 1000 ms give a tick of 41 ms, a
+ * heartbeat of 123 ms, and an election timeout of 1025 to 2050 ms.
  */
 export function timingOf(flags: Pick<Flags, "heartbeat-interval" | "election-timeout">): Config["raft"] {
   const heartbeatTicks = Math.max(2, Math.ceil(flags["heartbeat-interval"] / MAX_TICK_MS));

@@ -20,7 +20,7 @@ interface SideTls extends TlsOptions {
 
 const AUTO_TLS_DAYS = 3650;
 
-/** The cipher suites of TLS 1.2 that Go knows, with their names in the TLS library. That lacks some of the insecure ones. */
+/** The cipher suites of TLS 1.2 that Go knows, with their names in the TLS library. The library lacks some of the insecure ones. */
 const CIPHERS: ReadonlyMap<string, string> = new Map(
   ["ECDHE_ECDSA", "ECDHE_RSA", "RSA"].flatMap((exchange) => {
     const prefix = exchange === "RSA" ? "" : `${exchange.replace("_", "-")}-`;
@@ -40,7 +40,7 @@ const CIPHERS: ReadonlyMap<string, string> = new Map(
   }),
 );
 
-/** As in Go, these are always allowed. */
+/** The TLS 1.3 suites. As in Go, they are always enabled. */
 const TLS_13_SUITES: ReadonlySet<string> = new Set([
   "TLS_AES_128_GCM_SHA256",
   "TLS_AES_256_GCM_SHA384",
@@ -122,7 +122,7 @@ export function protocolOf(flags: Flags): TlsProtocol {
   throw new UsageError(`--cipher-suites has none that RaftKV can use in TLS 1.2: add ${example}`);
 }
 
-/** Returns the name in the TLS library; nothing if that has no such suite for TLS 1.2. */
+/** Returns the TLS library's name for a Go cipher suite; an empty list if it has no such suite for TLS 1.2. */
 function cipherOf(suite: string): readonly string[] {
   if (TLS_13_SUITES.has(suite)) return [];
   const cipher = CIPHERS.get(suite);
@@ -135,7 +135,7 @@ function cipherOf(suite: string): readonly string[] {
   return [];
 }
 
-/** Returns the path of a file with a certificate that nobody can verify, and its key. */
+/** Resolves to the file with the unverifiable --auto-tls certificate and its key, creating it if needed. */
 async function autoCertificate(directory: string): Promise<string> {
   const path = `${directory}/auto-tls.pem`;
   if (existsSync(path)) return path;

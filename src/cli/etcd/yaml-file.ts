@@ -11,7 +11,7 @@ const CONTINUATION = /^(?![ \t]*(?:#|-\s|$)|---|%|.*:(?:\s|$))/gm;
 const DEEP_INDENT = " ".repeat(64);
 const QUOTE_BEFORE_COMMENT = /^([^"'#\n]*(?:"[^"\n]*"|'[^'\n]*'))#/gm;
 
-/** The search for the line of an error parses the text once for each line. */
+/** Limits the search for an error's line, which parses the text once per line. */
 const MAX_SEARCHED_LINES = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
@@ -35,10 +35,10 @@ function parse(text: string): unknown {
   }
 }
 
-/** Bun reports no position. Returns the line after the longest beginning that is YAML; null if that is too far down. */
+/** Returns the line after the longest valid prefix, because Bun reports no error position; null beyond MAX_SEARCHED_LINES. */
 function lineOfError(text: string): number | null {
   const lines = text.trimEnd().split("\n");
-  // The beginning of a JSON file lacks its closing brackets.
+  // A prefix of a JSON file parses only with its closing brackets added.
   const endings = text.trimStart().startsWith("{") ? ["", "}", "}}", "]}", "]}}"] : [""];
   let good = Math.min(lines.length - 1, MAX_SEARCHED_LINES);
   while (good > 0 && !endings.some((end) => isYaml([...lines.slice(0, good), end].join("\n")))) good -= 1;

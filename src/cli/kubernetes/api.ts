@@ -30,7 +30,7 @@ const GROUPS = {
 export type Resource = keyof typeof GROUPS;
 export type Texts = Readonly<Record<string, string>>;
 
-/** The fields that RaftKV uses. */
+/** The fields of a Kubernetes object that RaftKV uses. */
 export interface ApiObject {
   readonly metadata: {
     readonly name: string;
@@ -53,12 +53,12 @@ export interface ApiObject {
 export interface ApiAccess {
   readonly host: string;
   readonly port: number;
-  /** Has the files token, namespace and ca.crt. */
+  /** The service account's directory, with the files token, namespace and ca.crt. */
   readonly directory: string;
   readonly timeoutMs: number;
 }
 
-/** Throws RaftKvError outside a pod. */
+/** Returns the in-cluster API address and service account. Throws RaftKvError outside a pod. */
 export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
   const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = variables;
   if (host && port) return { host, port: Number(port), directory: ACCOUNT_DIRECTORY, timeoutMs: TIMEOUT_MS };
@@ -70,7 +70,7 @@ export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess
 export class KubernetesApi {
   readonly #access: ApiAccess;
   #failures = 0;
-  /** From Retry-After. No call is sent earlier. */
+  /** The earliest time for the next call, from the last Retry-After header. */
   #retryAtMs = 0;
 
   constructor(access: ApiAccess) {
@@ -99,7 +99,7 @@ export class KubernetesApi {
       watch: "true",
       // With this selector, a Role can limit the watch to the name.
       fieldSelector: `metadata.name=${name}`,
-      // The server answers from its cache, without a call to its store.
+      // With version "0", the API server answers from its cache instead of its store.
       resourceVersion: "0",
       timeoutSeconds: String(seconds),
     });
@@ -145,7 +145,7 @@ export class KubernetesApi {
     }
   }
 
-  /** Obeys Retry-After. It repeats only a throttled call, because that has had no effect. */
+  /** Sends a request, obeying Retry-After. Only a throttled call (429) is retried, because it had no effect. */
   async #sendWhenAllowed(request: ApiRequest): Promise<Response> {
     const endMs = performance.now() + this.#access.timeoutMs;
     while (this.#retryAtMs < endMs) {
@@ -183,13 +183,16 @@ export class KubernetesApi {
       tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
       proxy: false,
       redirect: "error",
-      // A quiet watch outlasts the idle timeout of fetch.
+      // Disable fetch's idle timeout, which would end a quiet watch.
       timeout: false,
       signal,
     });
   }
 
-  /** The kubelet gives an IP address, but some providers replace it by a name. A lookup by fetch could block the threads that sync the log. */
+  /**
+   * Resolves the API host, which some providers give as a name. A lookup by fetch could block the threads that sync the
+   * Raft log.
+   */
   async #ipAddress(): Promise<string> {
     const { host } = this.#access;
     if (isIP(host) !== 0) return host;
@@ -211,7 +214,7 @@ function failure(verb: string, resource: Resource, name: string, cause: unknown)
 interface ApiRequest {
   readonly method: string;
   readonly resource: Resource;
-  /** Follows the URL of the collection. */
+  /** The path or query that is appended to the collection's URL. */
   readonly suffix: string;
   readonly body?: string;
   readonly signal: AbortSignal;

@@ -4,17 +4,17 @@ import { RaftKvError } from "../../base/errors.ts";
 import { createCa, createCertificate, type Certificate } from "../shared/certificates.ts";
 import type { KubernetesApi, Texts } from "./api.ts";
 
-/** Nothing renews these certificates. */
+/** The certificates last ten years, because nothing renews them. */
 const DAYS = 3650;
 
 export interface WantedSecrets {
   readonly name: string;
-  /** Of the members' certificate; null: no certificates. */
+  /** The hosts for the members' certificate; null to create no certificates. */
   readonly hosts: readonly string[] | null;
   readonly password: boolean;
 }
 
-/** Rejects with RaftKvError. */
+/** Creates the missing password and certificate Secrets. Rejects with RaftKvError. */
 export async function createSecrets(
   api: KubernetesApi,
   { name, hosts, password }: WantedSecrets,
@@ -39,7 +39,7 @@ async function createCertificates(api: KubernetesApi, name: string, hosts: reado
   }
 }
 
-/** Signs only with the CA that Kubernetes has stored, because another run may have been first. */
+/** Resolves to the CA in the Secret. A new CA is read back, because a concurrent run may have stored its own first. */
 async function caIn(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
   if (mayCreate) {
     const { cert, key } = await createCa();

@@ -1,4 +1,7 @@
-/** The platform of --stateful-set: the StatefulSet has the wanted size and the order, and the ConfigMap NAME-cluster is the record. */
+/**
+ * Implements --stateful-set. The StatefulSet gives the desired size and any recovery order, and the ConfigMap
+ * NAME-cluster records the cluster id.
+ */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ClusterRecord, Platform, PlatformView } from "../../server/lifecycle/model/platform.ts";
 import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
@@ -6,7 +9,7 @@ import { refuseCopiedPod } from "./copied-pod.ts";
 import { StuckRollout } from "./stuck-rollout.ts";
 import { WatchedReader } from "./watched-reader.ts";
 
-/** Throws RaftKvError outside a pod, and in a copied one. */
+/** Returns the Platform for a StatefulSet. Throws RaftKvError outside a pod, or in a pod copied from another namespace. */
 export function statefulSetPlatform(name: string, access: ApiAccess = podAccess()): Platform {
   refuseCopiedPod();
   const api = new KubernetesApi(access);

@@ -1,4 +1,7 @@
-/** A rollout replaces the next pod only when the last one is ready, and a member is not ready without a majority. */
+/**
+ * Detects a stuck rollout: Kubernetes replaces the next pod only when the last is ready, and no member is ready without
+ * a quorum.
+ */
 import { nullIfExpected } from "../../base/errors.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { ApiObject, KubernetesApi } from "./api.ts";

@@ -1,5 +1,5 @@
 /**
- * Spares the API server the polls of objects that have not changed.
+ * Caches reads of Kubernetes objects, and invalidates the cache with watches.
  *
  * Watches only signal a change. Each value comes from a read, so a watch that lags or repeats events never brings an older state back.
  * While a watch is not open, as under the Role of release 0.5, each poll reads.
@@ -9,7 +9,7 @@ import { nullIfExpected } from "../../base/errors.ts";
 import type { KubernetesApi, Resource } from "./api.ts";
 import { Pacing } from "./pacing.ts";
 
-/** A leader must see a smaller size within the 20 s for which the leaving members stay. */
+/** The backoff stays short, because the leader must notice a scale-down within the 20 s that departing members keep running. */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
 /** A watch that ends sooner counts as a failure. */
@@ -19,7 +19,7 @@ export class WatchedReader<T> {
   readonly #read: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
   readonly #pacing = new Pacing(READ_BACKOFF);
-  /** The read that has begun last; null: something may have changed since it began. */
+  /** The most recently started read; null if an object may have changed since then. */
   #latest: { readonly value: Promise<T>; readonly atMs: number } | null = null;
   #failure: unknown = null;
 
@@ -47,7 +47,7 @@ export class WatchedReader<T> {
     }
   }
 
-  /** Like `read`, but repeats an unchanged value for `maxAgeMs`, and a failure during its backoff. */
+  /** Like `read`, but returns an unchanged cached value for up to `maxAgeMs`, and rethrows the last error during backoff. */
   async poll(maxAgeMs: number): Promise<T> {
     if (!this.#pacing.isDue) throw this.#failure;
     const latest = this.#watches.every(({ isOpen }) => isOpen) ? this.#latest : null;
@@ -76,7 +76,7 @@ class ObjectWatch {
       });
   }
 
-  /** Does nothing while the watch runs or backs off. */
+  /** Runs the watch, unless it is already running or backing off. */
   async run(): Promise<void> {
     if (this.#running !== null || !this.#pacing.isDue) return;
     this.#running = new AbortController();

@@ -34,7 +34,10 @@ function oldLatencyJson(histogram: RecordableHistogram): object | null {
   return times && { ...times, buckets: { toJSON: () => bucketsOf(histogram) } };
 }
 
-/** Returns the buckets that hold something, 128 to each doubling. A histogram tells only the latency at a rank. */
+/**
+ * Returns the non-empty buckets, 128 per power of two. They are found by search, because the histogram exposes only
+ * percentiles.
+ */
 function bucketsOf(histogram: RecordableHistogram): readonly object[] {
   const total = histogram.count;
   const bucketAt = (rank: number): number => {

@@ -88,7 +88,7 @@ async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | n
   }
   if (isValueFile(name)) return common;
   await using backup = content ? await readBackupFile(fs, path).catch(nullIfExpected) : null;
-  // A checkpoint has its segments beside it.
+  // A checkpoint is not readable as a backup, because its segments are separate files.
   const snapshot = backup ?? (content ? await readSnapshotFile(fs, path).catch(nullIfExpected) : null);
   return {
     position: null,

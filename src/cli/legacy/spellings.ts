@@ -27,7 +27,8 @@ export function currentSpelling(args: readonly string[]): readonly string[] {
   const tail = args.slice(end);
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
-  // A slip for "--start 3" or "start-server 2" must not erase a cluster.
+  // "start N" sets the old cluster aside instead of erasing it, because it may be a typo for "--start N" or
+  // "start-server N".
   if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";

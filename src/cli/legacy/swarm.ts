@@ -8,7 +8,7 @@ import { lazyShape } from "../../base/shapes/lazy-shape.ts";
 const SWARM = lazyShape((z) =>
   z.looseObject({
     strikes: z.array(z.string()).optional(),
-    // The number of sessions is a rule of the log now, so a run cannot change it.
+    // `sessions` is accepted but ignored, because the session capacity is now fixed.
     memory: z.strictObject({ window: z.number(), sessions: z.number() }).partial().optional(),
   }),
 );
@@ -27,7 +27,7 @@ export function settingsOfSwarm(text: string): string {
   }
 }
 
-/** Of a run that failed, `settings` has only what differs from what its seed draws. */
+/** The JSON of a simulated run. For a failed run, `settings` has only the differences from its seed's settings. */
 interface RunJson {
   readonly settings?: Partial<SimulationSettings>;
   readonly faults?: Readonly<Record<string, number>>;

@@ -8,21 +8,21 @@ import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { HONOURED, type Flags, type Settings } from "../etcd/flag-table.ts";
 
-/** As patterns, they also cover flags that etcd does not have. */
+/** The options that release 0.1 ignored. The patterns also match flags that etcd does not have. */
 const IGNORED_OPTIONS =
   /^(?:auth-token(?:-ttl)?|(?:auto-compaction|backend|grpc-keepalive|max|warning)-.+|bcrypt-cost|compact.+|corrupt-check-time|feature-gates|heartbeat-interval|log-(?:format|outputs)|quota-backend-bytes)$/;
 
 export const IGNORED_SWITCHES: RegExp = /^(?:enable-grpc-gateway|socket-reuse-.+)$/;
 
-/** It refused these as flags. */
+/** Settings that release 0.1 ignored as variables, but refused as flags. */
 const IGNORED_VARIABLES =
   /^(?:(?:peer-)?client-(?:cert|key)-file|cors|discovery-token|enable-log-rotation|listen-client-http-urls|log-output|log-rotation-config-json|peer-skip-client-san-verification|proxy)$/;
 
-/** It refused these variables unless they were "false". */
+/** Release 0.1 refused these variables unless they were "false". */
 const IGNORED_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
-/** Their values can be well-formed and still unusable, such as the path of a missing file. */
+/** Groups of tolerated flags whose values can parse and still be unusable, such as the path of a missing file. */
 export const TOKEN_FLAGS = ["auth-token"] as const;
 export const PEER_PORT_FLAGS = ["peer-client-cert-file", "peer-client-key-file"] as const;
 export const CLIENT_PORT_FLAGS = ["client-cert-file", "client-key-file", "listen-client-http-urls"] as const;
@@ -39,7 +39,7 @@ export function isUnsetVariable(name: string, text: string): boolean {
   return text === "" || (text === "false" && IGNORED_IF_FALSE.test(name));
 }
 
-/** Resolves to what `use` makes of the flags. If it refuses them, tries again with the defaults of the tolerated ones among `names`. */
+/** Calls `use` with the flags. If that fails, retries with defaults for the tolerated flags among `names`, and warns. */
 export async function tolerating<T>(
   { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
   names: readonly (keyof Flags)[],
@@ -58,7 +58,7 @@ export async function tolerating<T>(
   }
 }
 
-/** Logs no values, because a misspelled variable can have a password. */
+/** Warns of ignored settings by name only, because a misspelled variable may hold a password. */
 export function warnOfIgnored({ ignored, unknownVariables: variables }: Settings): void {
   for (const [reason, names] of ignored) warnOfUnused(names, reason);
   if (variables.length > 0)

@@ -3,7 +3,7 @@ import { KeyObject, randomUUID } from "node:crypto";
 import { isIP } from "node:net";
 import type { Extension, X509CertificateCreateParams } from "@peculiar/x509";
 
-/** PEM texts. */
+/** A certificate and its private key, in PEM format. */
 export interface Certificate {
   readonly cert: string;
   readonly key: string;
@@ -21,14 +21,14 @@ const ALGORITHM = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const CA_DAYS = 20 * 365;
 const DAY_MS = 86_400_000;
 
-/** Only `raftkv cert` needs the library. It would delay all other commands by 40 ms. */
+/** Loads the X.509 library lazily, because it would add 40 ms to every command's start. */
 const loadLibrary = () => import("./x509.ts");
 
 /** Creates a CA, whose certificate is signed by its own key. */
 export async function createCa(): Promise<Certificate> {
   const { BasicConstraintsExtension, KeyUsageFlags, KeyUsagesExtension } = await loadLibrary();
   const { privateKey, publicKey } = await createKeys();
-  // Distinct names: clients that trust several CAs find the right one by its name.
+  // Each CA gets a unique name, because clients that trust several CAs select one by name.
   const name = [{ CN: [`RaftKV CA ${randomUUID().slice(0, 8)}`] }];
   return certificate(privateKey, {
     subject: name,
@@ -55,7 +55,7 @@ export async function createCertificate(
   const [encodedCa = new ArrayBuffer(0)] = library.PemConverter.decode(ca.cert);
   const issuer = new library.X509Certificate(encodedCa);
   const { privateKey, publicKey } = await createKeys();
-  // Servers also connect to each other.
+  // Server certificates also need clientAuth, because servers connect to each other.
   const uses = [...(hosts.length === 0 ? [] : [ExtendedKeyUsage.serverAuth]), ExtendedKeyUsage.clientAuth];
   const addresses = hosts.map((host) => ({ type: isIP(host) === 0 ? "dns" : "ip", value: host }) as const);
   return certificate(privateKey, {
@@ -78,7 +78,7 @@ async function createKeys(): Promise<CryptoKeyPair> {
   return crypto.subtle.generateKey(ALGORITHM, true, ["sign", "verify"]) as Promise<CryptoKeyPair>;
 }
 
-/** Begins yesterday, because the clocks of other machines may be behind. */
+/** Returns a validity period that begins yesterday, because the clocks of other machines may be behind. */
 function validity(days: number): { readonly notBefore: Date; readonly notAfter: Date } {
   const nowMs = Date.now();
   return { notBefore: new Date(nowMs - DAY_MS), notAfter: new Date(nowMs + days * DAY_MS) };

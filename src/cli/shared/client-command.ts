@@ -1,4 +1,4 @@
-/** Commands that call a frontend or a member. All of them have the same options for the connection, and for who makes the calls. */
+/** Commands that call a frontend or a member. All of them have the same options for the connection, and for credentials. */
 import { X509Certificate } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { type Account, Login, type Authenticate } from "../../client-core/login.ts";
@@ -30,7 +30,7 @@ import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
 /** The default of --secret: where servers of this directory keep it. */
 const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
 
-/** Well below a usual token_lifetime_ms, which only the servers know. */
+/** How often the token is renewed: well below the usual token_lifetime_ms, which only the servers know. */
 const TOKEN_RENEWAL_MS = 300_000;
 
 export function connectionOptions(timeoutSeconds: number) {
@@ -83,19 +83,19 @@ export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolea
 
 export type ConnectionOptions = ReturnType<typeof connectionOptions>;
 
-/** A command gets the one address that was chosen. */
+/** The resolved connection that a command receives, with one chosen `address`. */
 type ChosenOptions = Omit<ConnectionOptions, "address" | "key"> & {
   readonly tlsFiles: Parameter<TlsFiles | null>;
   readonly address: Parameter<string>;
-  /** All that were given, beginning with `address`. */
+  /** All given addresses, beginning with `address`. */
   readonly addresses: Parameter<readonly string[]>;
   readonly dialer: Parameter<Dialer>;
-  /** null: without --user, or without authentication. */
+  /** The logged-in account; null without --user, or if authentication is disabled. */
   readonly login: Parameter<Account | null>;
 };
 type Connection = ValuesOf<ChosenOptions>;
 
-/** They are closed when `run` resolves, so a job creates its own. */
+/** The clients passed to `run`. They close when it resolves, so a long-running Job must create its own. */
 type Clients = { readonly etcd: Parameter<EtcdClient>; readonly frontend: Parameter<FrontendClient> };
 
 interface ClientCommandDefinition<Arguments extends Parameters, Options extends Parameters> extends Omit<
@@ -104,9 +104,9 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
 > {
   /** The default of --timeout. */
   readonly timeoutSeconds: number;
-  /** Returns whether the ETCDCTL_ variables may count, which they must not when the command only reads files. Absent: they may. */
+  /** Returns whether the ETCDCTL_* variables apply, which is the default. They must not when the command only reads files. */
   readonly usesVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
-  /** For a command that needs no majority: how to run it when the cluster does not answer the login. */
+  /** Advice shown when the login fails as unavailable, for commands that can work without a quorum. */
   readonly withoutLogin?: string;
 }
 
@@ -132,7 +132,7 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
   });
 }
 
-/** Resolves to where and how the command connects, and for whom it calls. Rejects with RaftKvError. */
+/** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */
 async function prepare(
   connection: ValuesOf<ConnectionOptions>,
   { addresses: given, tlsFiles, user }: Destination,
@@ -152,7 +152,7 @@ async function prepare(
   }
 }
 
-/** Calls as a server if the certificate or the secret proves that. */
+/** Returns the command's dialer. It has a server's privileges given a server certificate or the cluster secret. */
 export function dialerOf(
   { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionOptions>,
   files: TlsFiles | null,
@@ -170,7 +170,10 @@ export function dialerOf(
   );
 }
 
-/** Resolves to a dialer that calls for the user, if authentication is enabled: scripts need not know whether it is. */
+/**
+ * Logs in, and resolves to a dialer with the token. Skips the login if authentication is off, so that scripts work
+ * either way.
+ */
 async function logIn(
   { addresses, timeout, dialer }: Pick<Connection, "addresses" | "timeout" | "dialer">,
   user: GivenUser,
@@ -188,7 +191,8 @@ async function logIn(
   return withLogin(user, async (accounts) => {
     const login = new Login(async () => accounts, dialer.network.clock);
     await login.logIn(authenticate);
-    // Calls that are sent once, as those of a long download, need a token that is still valid.
+    // Renew the token in advance, because calls that are not retried, as in a long download, would fail on an expired
+    // one.
     setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_MS).unref();
     return { dialer: dialer.with(login.credentials(dialer.credentials)), login: accepted };
   });

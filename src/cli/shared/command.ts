@@ -1,5 +1,5 @@
 /**
- * What a command is. To add one, write a file in cli/ that exports the result of `command({…})`, and list it in
+ * Defines and parses commands. To add one, write a file in cli/ that exports the result of `command({…})`, and list it in
  * cli/command-line.ts. Every command has --json and --help without declaring them.
  */
 import { parseArgs } from "citty";
@@ -17,7 +17,7 @@ export interface Parameter<T> {
   readonly placeholder: string | null;
   /** The value of an option that is not given, as it would be typed; null: there is none. */
   readonly default: string | null;
-  /** Returns the value of `text`; null: neither given nor a default. `name` is for the UsageError. */
+  /** Parses `text`, which is null if there is neither a value nor a default. `name` is for the UsageError. */
   read(text: string | null, name: string): T;
 }
 
@@ -28,7 +28,7 @@ export type ValuesOf<P extends Parameters> = {
 };
 
 interface CommandHelp {
-  /** As it is typed after "raftkv", such as "put" or "member add". */
+  /** The name as typed after "raftkv", such as "put" or "member add". */
   readonly name: string;
   /** One line for the list of commands. */
   readonly summary: string;
@@ -51,7 +51,7 @@ export interface CommandDefinition<
   Options extends Parameters,
   SharedOptions extends Parameters,
 > extends CommandHelp {
-  /** In this order. The last ones may be optional. */
+  /** The positional arguments, in order. The last ones may be optional. */
   readonly arguments?: Arguments;
   readonly options?: Options;
   /** Options that other commands have, too. --help lists them last. */
@@ -64,7 +64,7 @@ export interface CommandDefinition<
 export type GivenOptions = Readonly<Record<string, string>>;
 
 export interface CommonValues {
-  /** Only this has an option that is named like an argument, as --key beside KEY. */
+  /** The options as typed. An option that shares an argument's name, such as --key and KEY, is available only here. */
   readonly given: GivenOptions;
   /** Whether the output is for programs. Only commands that print while they run need to know. */
   readonly json: boolean;
@@ -202,7 +202,7 @@ function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Reado
   ]);
 }
 
-/** citty takes every value but "false" for true, so --erase=no would erase. */
+/** Rejects unclear boolean values. The parser citty treats everything but "false" as true, so --erase=no would erase. */
 function checkFlagValue(parameters: Parameters, arg: string): void {
   const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
   if (parameters[name]?.placeholder !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;

@@ -16,7 +16,7 @@ type Role = "server" | "frontend";
 interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   /** The option --config. */
   readonly config: string | null;
-  /** Only frontends have it. */
+  /** The option --client-auth, which only frontends have. */
   readonly "client-auth"?: "true" | "false" | null;
   /** The option --insecure. */
   readonly insecure: boolean;
@@ -26,7 +26,7 @@ interface Options extends ValuesOf<typeof TLS_OPTIONS> {
 
 interface Configured {
   readonly config: Config;
-  /** Of the port of a frontend, or of the port at which a server serves the others. */
+  /** The TLS settings of a frontend's port, or of a server's peer port. */
   readonly tls: ServerTls | null;
   readonly dialer: Dialer;
 }
@@ -64,7 +64,7 @@ function tlsOptionsOf(role: Role, tls: TlsConfig): Omit<TlsOptions, "files"> {
   };
 }
 
-/** Options for single files win over --tls, and that wins over config.ini. */
+/** Applies the TLS options. Options for single files override --tls, which overrides config.ini. */
 function withOptions(loaded: TlsConfig, options: Options): TlsConfig {
   const tls = options.tls === null ? loaded : withCertificatesIn(options.tls, loaded);
   const clients = filesOf(options, "") ?? tls.clients;
@@ -97,7 +97,7 @@ export function checkReach(
   portTls: ServerTls | null,
 ): boolean {
   const host = hosts.find((each) => !isLoopback(each));
-  // Without --insecure, a frontend that asks for no certificate serves only users.
+  // Without --insecure, a frontend that asks for no certificate serves only logged-in users.
   const isClosed = portTls?.allowsPlain === false && (portTls.needsClientCertificate || !tls.isInsecure);
   if (host === undefined || isClosed) return false;
   if (!tls.isInsecure) {

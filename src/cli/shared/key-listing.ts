@@ -32,7 +32,7 @@ export async function* keyTable(past: HistorySource, query: KeysQuery): AsyncGen
     for await (const page of past.keys({ ...query, keysOnly: true, onRevision }))
       for (const pair of page) layout.fit(cellsOf(pair, true));
   }
-  // A listing that fails at once prints no headings.
+  // Delay the headings until the first page, so that an immediate failure prints none.
   let hasBegun = false;
   try {
     for await (const page of past.keys({ ...query, revision })) {

@@ -41,7 +41,7 @@ export function keyToText(bytes: Buffer): string {
 
 const MAX_SHOWN = 60;
 
-/** Returns the beginning of a value, as keyToText. */
+/** Returns the beginning of a value, escaped like a key. */
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
   if (line.length <= MAX_SHOWN) return line;

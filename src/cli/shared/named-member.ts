@@ -11,11 +11,11 @@ export type GivenMember = MemberId | string;
 
 export const givenMember: ValueReader<GivenMember> = {
   expected: `${serverId.expected}, a name, or an id of etcdctl`,
-  // A long id can consist of digits, too.
+  // More than ten digits are read as a hexadecimal etcd id, not as a server id.
   read: (text) => (/^-?\d{0,10}$/.test(text) ? serverId.read(text) : text),
 };
 
-/** Rejects with RaftKvError "invalidArgument" unless a name or id of etcd's API is that of exactly one member. */
+/** Resolves a name or etcd id to a server id. Rejects with RaftKvError "invalidArgument" unless exactly one member matches. */
 export async function serverOf(frontend: FrontendClient, given: GivenMember): Promise<MemberId> {
   if (typeof given === "number") return given;
   const { members } = await frontend.call("Status", {});
@@ -34,7 +34,7 @@ export interface MemberDetails {
   readonly json: object;
 }
 
-/** Never fails with RaftKvError: a change must not depend on its description. */
+/** Describes a member for a command's output. A failed lookup gives empty details, so that it cannot fail the command. */
 export async function detailsOf(frontend: FrontendClient, id: MemberId | null): Promise<MemberDetails> {
   const status = await frontend.call("Status", {}).catch(nullIfExpected);
   const member = status?.members.find((each) => each.id === id);

@@ -9,10 +9,10 @@ import { writeSync } from "node:fs";
 import { createLogger } from "../../base/observability/logger.ts";
 import { selfCommand } from "../../base/process/self-command.ts";
 
-/** Has the descriptor of the connected socket after the exec; empty if the connection has failed. */
+/** The variable that holds the descriptor of the connected socket after the exec; empty if the connection has failed. */
 const DESCRIPTOR = "RAFTKV_NOTIFY_FD";
 
-/** Each gets the path of the program and its argv. 1 is AF_UNIX, and 2050 is SOCK_DGRAM with SOCK_NONBLOCK. */
+/** Scripts that connect the socket and then exec their arguments. 1 is AF_UNIX, and 2050 is SOCK_DGRAM | SOCK_NONBLOCK. */
 const CONNECTORS: Readonly<Record<string, readonly string[]>> = {
   perl: [
     "-e",
@@ -49,13 +49,13 @@ export function senderWithoutJit(socket: string): Send {
   return (text) => succeeds(() => Bun.spawnSync(["systemd-notify", "--no-block", text], { env }).success);
 }
 
-/** Returns only if no connector works here. */
+/** Re-executes this program through Perl or Python with a connected socket. Returns only if neither works. */
 function restartConnected(socket: string): void {
   const env = { ...process.env, NOTIFY_SOCKET: socket };
   for (const [name, script] of Object.entries(CONNECTORS)) {
     const path = Bun.which(name);
     if (path === null) continue;
-    // After a failed exec there is no way back, so a trial comes first.
+    // Try the script in a child process first, because an exec cannot be undone.
     const trial = [path, ...script, process.execPath, ...selfCommand(), "--version"];
     if (!succeeds(() => Bun.spawnSync(trial, { env }).success)) continue;
     const argv = [process.argv0, ...selfCommand().slice(1), ...process.argv.slice(2)];

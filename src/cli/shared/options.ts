@@ -4,10 +4,10 @@ import { argument, flag, option } from "./command.ts";
 import { filePath } from "./values.ts";
 import { givenMember } from "./named-member.ts";
 
-/** Of a frontend. */
+/** The default address of a frontend. */
 export const DEFAULT_ADDRESS = "127.0.0.1:8001";
 
-/** For servers and frontends. */
+/** The TLS options of servers and frontends. */
 export const TLS_OPTIONS = {
   tls: option(
     "DIRECTORY",
@@ -26,19 +26,19 @@ export const TLS_OPTIONS = {
   "peer-ca": option("FILE", filePath, "The CAs that sign the certificates of servers"),
 };
 
-/** For servers and frontends. */
+/** The --secret option of servers and frontends. */
 export const SHARED_SECRET = option(
   "FILE",
   filePath,
   "The secret with which servers recognise each other without TLS, if it is not in the state directory",
 );
 
-/** For servers and frontends. */
+/** The --insecure option of servers and frontends. */
 export const INSECURE = flag(
   "Also listen on other addresses than localhost without TLS: anybody who reaches them can read and delete everything",
 );
 
-/** For servers and frontends. */
+/** The --client-base-port option of servers and frontends. */
 export const CLIENT_BASE_PORT = option(
   "PORT",
   port,
@@ -52,5 +52,5 @@ export const MEMBER = argument(
   'ID, NAME or ETCD ID of the server in "raftkv member list". A number is its ID',
 );
 
-/** For servers, frontends and the commands that call them. */
+/** The --allow-weak-certificates option of servers, frontends and client commands. */
 export const ALLOW_WEAK = flag("Accept certificates with SHA-1 or short keys");

@@ -3,7 +3,7 @@ import { parseHostAndPort, type PeerAddress } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
 
-/** A warning is not worth a later start. */
+/** The DNS timeout. It is short because the lookup only serves a warning. */
 const LOOKUP_MS = 500;
 
 async function lookup(host: string): Promise<{ readonly address: string }> {

@@ -13,12 +13,12 @@ const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
 const ERASERS = new Set(["\u007F", "\b"]);
 
 export interface GivenUser {
-  /** Without another source of a password, it may be NAME:PASSWORD. */
+  /** The user name. Without another source of a password, it may be NAME:PASSWORD. */
   readonly name: string;
   readonly passwordFile: string | null;
-  /** From the variables of etcdctl. */
+  /** The password from ETCDCTL_PASSWORD or ETCDCTL_USER. */
   readonly password: string | undefined;
-  /** The name is from ETCDCTL_USER, which --password-file can turn off. */
+  /** Whether the name is from ETCDCTL_USER. Errors must then not advise --password-file, which can disable that variable. */
   readonly isFromVariable?: boolean;
 }
 
@@ -35,7 +35,8 @@ export async function withLogin<T>(
     return logIn([{ name: user, password: given || askPassword(`Password of ${user}: `, source) }]);
   }
   return logIn([{ name, password }]).catch((error: unknown) => {
-    // A name may have a colon. The prompt does not repeat it, because it may be a mistyped password.
+    // The colon may be part of the name, so prompt for a password. Do not echo the text after it, which may be a
+    // mistyped password.
     const isRefused = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isRefused || !hasTerminal()) throw error;
     const prompt = `Cannot log in as ${name}. If the colon is part of the user name, enter the password: `;
@@ -52,7 +53,7 @@ function hasTerminal(): boolean {
   }
 }
 
-/** Resolves to the password of a file, followed by the others that a login tries. "-" is stdin. */
+/** Resolves to the password in a file, followed by alternative readings of the file for a login to try. "-" is stdin. */
 export async function passwordsIn(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();
   const [password = "", ...others] = loginPasswords(Buffer.from(bytes));
@@ -68,7 +69,7 @@ export async function accountsIn(file: string, name: string): Promise<readonly A
  * says to use `option`.
  */
 export function askPassword(prompt: string, option: string): string {
-  // stdin may be a file or a pipe.
+  // Use /dev/tty, because stdin may be a file or a pipe.
   const terminal = openTerminal(option);
   const stream = new ReadStream(terminal);
   stream.setRawMode(true);

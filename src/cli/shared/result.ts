@@ -1,4 +1,4 @@
-/** What commands hand back: they compute and call, and main.ts prints, handles signals and exits. */
+/** The results that commands return. main.ts prints them, handles signals and exits. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 
 export type CommandResult = Done | Job | Service;
@@ -24,12 +24,12 @@ export interface Done {
   readonly output: Output;
 }
 
-/** Work that Ctrl-C ends early, but not without a result. */
+/** Long-running work that Ctrl-C can interrupt. It still returns a result. */
 export interface Job {
   readonly kind: "job";
   /** The process ends with the exit code of the result, also after a signal. */
   readonly ownsExitCode?: true;
-  /** Resolves soon after `signal` is aborted, with what there is until then. Rejects with RaftKvError. */
+  /** Runs the job. After `signal` aborts, it resolves soon with a partial result. Rejects with RaftKvError. */
   run(signal: AbortSignal): Promise<Done>;
 }
 
@@ -38,14 +38,14 @@ export interface Service {
   readonly kind: "service";
   /** The name in its log lines, such as "frontend". */
   readonly name: string;
-  /** Resolves when it serves. Rejects with RaftKvError when it cannot, also soon after `stop` is aborted. */
+  /** Starts the service, and resolves once it serves. Rejects with RaftKvError on failure, or soon after `stop` aborts. */
   start(stop: AbortSignal): Promise<RunningService>;
 }
 
 interface RunningService {
-  /** Printed once it serves. */
+  /** The message to print once the service has started. */
   readonly announcement: Output | null;
-  /** Resolves when a service manager may start what depends on it. Absent: at once. */
+  /** Resolves when readiness may be reported to systemd. Without this method, the service is ready at once. */
   untilReady?(): Promise<void>;
   /** Resolves when the service has ended by itself. Rejects with the RaftKvError that ended it. */
   readonly stopped: Promise<void>;

@@ -1,4 +1,4 @@
-/** The flags of `etcdutl snapshot restore` that every command has which restores. */
+/** The revision flags of `etcdutl snapshot restore`, shared by all commands that restore. */
 import { integer } from "../../base/config/value-reader.ts";
 import { MAX_BUMPED_REVISION } from "../../engine/storage/recovery/restored-state.ts";
 import { flag, option, type Parameters, type ValuesOf } from "./command.ts";

@@ -1,21 +1,21 @@
-/** Tells systemd how far the start of a service of Type=notify is. Bun has no datagram sockets of this kind, so this calls the C library. */
+/** Reports startup progress to systemd (Type=notify). It calls the C library, because Bun has no Unix datagram sockets. */
 import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
 import { onLongWork } from "../../base/long-work.ts";
 import { senderWithoutJit, type Send } from "./notify-without-jit.ts";
 
-/** As on Linux. */
+/** Linux's socket constants. */
 const AF_UNIX = 1;
 const SOCK_DGRAM = 2;
 const MSG_DONTWAIT = 0x40;
 const MAX_PATH_BYTES = 108;
 
-/** The queue of the socket can be full while a machine boots. */
+/** Sends are retried, because the socket's queue can be full while a machine boots. */
 const MAX_ATTEMPTS = 50;
 const PAUSE_MS = 100;
 
 const EXTEND_INTERVAL_MS = 5000;
-/** systemd's default of TimeoutStartSec. A longer setting stays in effect. */
+/** Extends the start timeout by 90 s, systemd's default TimeoutStartSec. A longer setting stays in effect. */
 const EXTENSION = "EXTEND_TIMEOUT_USEC=90000000";
 
 /** Returns whether this process may not create executable memory, so that JavaScript is only interpreted. */
@@ -30,8 +30,8 @@ export function lacksJit(): boolean {
 }
 
 /**
- * Returns how to send to the service manager, if there is one. Processes that this one starts must not speak for it, so they do not
- * get its socket. Without a JIT, this may start the program again.
+ * Returns a sender for systemd's NOTIFY_SOCKET, or null. Unsets the variable, so that child processes cannot notify.
+ * Without a JIT, this may re-execute the program.
  */
 export function takeNotifySocket(): Send | null {
   const socket = process.env["NOTIFY_SOCKET"] || null;
@@ -57,7 +57,7 @@ export function extendStartTimeout(
   let dueAtMs = performance.now() + intervalMs;
   const extend = (): void => {
     dueAtMs = performance.now() + intervalMs;
-    // The first attempt is made before this returns. `notifyReady` reports a socket that does not work.
+    // The first attempt is synchronous. Errors are ignored, because `notifyReady` reports a broken socket.
     notify(send, EXTENSION).catch(() => {});
   };
   const timer = setInterval(extend, intervalMs);
@@ -75,7 +75,7 @@ export function extendStartTimeout(
 /** `socket` is a path, or "@" and an abstract name. */
 export function senderTo(socket: string): Send {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
-  // Both supported architectures are little-endian. An abstract name ends with the address, not with a zero.
+  // Build a little-endian sockaddr_un, as on both supported architectures. An abstract name has no terminating zero.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), path]);
   return (text) => {
     if (path.length > MAX_PATH_BYTES)
@@ -89,7 +89,7 @@ export function senderTo(socket: string): Send {
 }
 
 function loadLibc() {
-  // The loader of musl answers to this name, too.
+  // musl's loader also accepts the name libc.so.6.
   return dlopen("libc.so.6", {
     socket: { args: ["i32", "i32", "i32"], returns: "i32" },
     sendto: { args: ["i32", "ptr", "u64", "i32", "ptr", "u32"], returns: "i64" },

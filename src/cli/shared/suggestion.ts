@@ -1,4 +1,4 @@
-/** What other programs call a command. */
+/** Maps command names from other tools to RaftKV's, for suggestions. */
 const SYNONYMS: ReadonlyMap<string, string> = new Map([
   ["set", "put"],
   ["rm", "delete"],

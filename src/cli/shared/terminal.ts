@@ -22,10 +22,10 @@ export function trustedCodes(codes: string): string {
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // To validate the stream, styleText reads process.stdout: see isTerminal.
+  // Validate only at a terminal, because styleText then accesses process.stdout, which `isTerminal` avoids.
   const validateStream = isTerminal("stdout");
   if (!validateStream && !FORCING_VALUES.has(process.env["FORCE_COLOR"] ?? "0")) return printableLines(text);
-  // Members load this file too, and should not keep node:util in memory for it.
+  // Load node:util lazily, so that servers, which also import this file, do not keep it in memory.
   const util = process.getBuiltinModule("node:util");
   return trustedCodes(util.styleText(colour, printableLines(text), { validateStream }));
 }
@@ -62,7 +62,7 @@ export function printData(data: string | Uint8Array): Promise<boolean> {
 
 /**
  * Prints output that grows with the store, with printText or printData. It takes more parts only when the earlier ones are written,
- * so a slow reader slows the command down, and it takes none after the reader has closed the pipe. Rejects as `parts`.
+ * so a slow reader slows the command down, and it takes none after the reader has closed the pipe. Errors of `parts` propagate.
  */
 export async function printAll(
   parts: TextParts,
@@ -76,13 +76,16 @@ export async function printRemark(line: string): Promise<void> {
   await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }
 
-/** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */
+/** Asks for confirmation, and throws RaftKvError unless the answer is yes. Does nothing if stdin or stdout is not a terminal. */
 export function confirmAtTerminal(question: string): void {
   if (!process.stdin.isTTY || !isTerminal("stdout")) return;
   requireYes(prompt(`${escapedText(question)} [y/N]:`));
 }
 
-/** Asks on stderr, in a job: prompt() would block the handler of Ctrl-C. Rejects with RaftKvError unless the answer is yes. */
+/**
+ * Asks for confirmation without blocking the Ctrl-C handler, as prompt() would. Rejects with RaftKvError unless the
+ * answer is yes.
+ */
 export async function askAtTerminal(question: string, signal: AbortSignal): Promise<void> {
   await write(Bun.stderr, `${escapedText(question)} [y/N]: `);
   const { createInterface } = await import("node:readline");
@@ -100,7 +103,7 @@ function requireYes(answer: string | null): void {
 }
 
 async function write(stream: Bun.BunFile, text: string | Uint8Array): Promise<boolean> {
-  // Bun takes this for an empty file, and truncates what the stream refers to.
+  // Skip an empty write, for which Bun would truncate the file behind the stream.
   if (text.length === 0) return true;
   try {
     await Bun.write(stream, text);

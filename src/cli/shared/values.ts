@@ -52,13 +52,13 @@ function millisecondsOf(text: string): number {
   return Math.round(goDurationMs.read(/^[\d.]+$/.test(text) ? `${text}s` : inHours) ?? NaN);
 }
 
-/** A time to wait, and milliseconds in the program. */
+/** Reads a timeout or interval, and returns milliseconds. */
 export const seconds: ValueReader<number> = {
   expected: `a number of seconds up to ${MAX_SECONDS}, or a time such as 500ms, 5s or 2m`,
   read: (text) => (millisecondsOf(text) <= MAX_SECONDS * 1000 ? millisecondsOf(text) : null),
 };
 
-/** The time of a lease, and whole seconds in the program. */
+/** Reads a lease's TTL, and returns whole seconds. */
 export const duration: ValueReader<number> = {
   expected: "a time in whole seconds, such as 30s, 5m, 12h or 7d",
   read(text) {
@@ -67,7 +67,7 @@ export const duration: ValueReader<number> = {
   },
 };
 
-/** As `duration`, for a time after which data is removed. "30" could be meant as days, so it needs a unit. */
+/** Reads a retention period, and returns seconds. A unit is required, because "30" could be meant as days. */
 export const retention: ValueReader<number> = {
   expected: "a time with a unit, such as 12h or 7d",
   read: (text) => (/^[\d.]+$/.test(text) ? null : duration.read(text)),
@@ -85,7 +85,7 @@ export const pastPoint: ValueReader<PastPoint> = {
   },
 };
 
-/** As `pastPoint`, where a revision has no meaning. */
+/** Reads a time like `pastPoint`, but refuses a revision. */
 export const pastTime: ValueReader<Extract<PastPoint, { kind: "time" }>> = {
   expected: PAST_POINT_FORMS.replace("a revision, or ", ""),
   read(text) {
@@ -104,7 +104,7 @@ export const clusterName: ValueReader<string> = {
   read: (text) => (/^[\w.-]{1,64}$/.test(text) ? text : null),
 };
 
-/** Hosts as they are in certificates. */
+/** Reads the IP addresses and host names for a certificate. */
 export const hostList: ValueReader<readonly string[]> = {
   expected: "IP addresses and host names, such as 10.0.0.1,db.example.com",
   read(text) {
@@ -114,7 +114,7 @@ export const hostList: ValueReader<readonly string[]> = {
   },
 };
 
-/** The directories "ca" and "server" have other certificates. */
+/** Reads a client certificate's name. It also names the output directory, so "ca" and "server" are reserved. */
 export const clientName: ValueReader<string> = {
   expected: "1 to 64 letters, digits and ._@-, but not ca or server",
   read: (text) => (/^(?!(ca|server)$)\w[\w.@-]{0,63}$/.test(text) ? text : null),

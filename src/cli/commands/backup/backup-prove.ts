@@ -1,4 +1,4 @@
-/** The child process in which an agent proves its archive, so that the agent itself needs no memory for a state. */
+/** Runs the agent's test restore in a child process, so that the agent itself needs no memory for a restored state. */
 import { setPriority } from "node:os";
 import { proveArchive } from "../../../backup/archive/proof.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
@@ -20,7 +20,7 @@ const PROVEN = "proven";
 const OTHER_KEYS = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
-/** `raftkv --help` does not list it. */
+/** The internal command of the child process, hidden from `raftkv --help`. */
 export const backupProveCommand = command({
   name: NAME,
   summary: 'Make a proof for "raftkv backup run"',
@@ -41,7 +41,7 @@ export const backupProveCommand = command({
   },
 });
 
-/** As `proveArchive`. The keys go through stdin, because their file may have been a pipe. `signal` kills the process. */
+/** Runs `proveArchive` in a child process, which `signal` kills. The keys go through stdin, because their file may be a pipe. */
 export async function proveInChild(
   archive: string,
   values: ArchiveValues,

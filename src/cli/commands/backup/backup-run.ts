@@ -57,7 +57,8 @@ export const backupRunCommand = command({
     ),
     ...ARCHIVE_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
-    // A frontend passes on its own certificate, and keeps stdin open for as long as it lives.
+    // Set by a frontend that spawns the agent, to pass its TLS settings. The agent stops when the frontend closes its
+    // stdin.
     "of-frontend": hidden(option("JSON", agentTls, "")),
   },
   sharedOptions: connectionOptions(5),
@@ -99,7 +100,7 @@ export const backupRunCommand = command({
           keepMs: 1000 * values.keep,
         });
         const stopped = agent.run().finally(() => ended.abort());
-        // A refusal is an error of the command, not an event in the log.
+        // Wait for the first contact, so that a refusal fails the command instead of only being logged.
         await Promise.race([stopped, agent.untilFound().then(() => Bun.sleep(0))]);
         if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));
         return { announcement: null, stopped, stop: () => agent.stop() };

@@ -42,7 +42,7 @@ export const backupStatusCommand = command({
   },
 });
 
-/** The archive alone does not show which cluster runs, so this names the one that has written last. */
+/** Returns a restore command for each history, most recently active first. The archive cannot show which one is running. */
 function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: readonly string[]): string {
   const lines = clusters
     .filter(({ spans }) => spans.length > 0)
@@ -57,7 +57,7 @@ function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: rea
   ].join("\n");
 }
 
-/** A restored cluster that has not written yet has only the time at which its agent began. */
+/** Returns the time of a history's last write or note. A restored cluster without writes has only its origin note. */
 function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
 }

@@ -8,7 +8,7 @@ import {
 } from "../../shared/archive/archive-options.ts";
 import { UsageError } from "../../shared/result.ts";
 
-/** The unit in which each time is read. */
+/** The unit of each parsed duration option, needed to format it as a flag again. */
 const UNITS = { keep: "s", interval: "ms", "prove-every": "s" } as const;
 
 type TimeOption = keyof typeof UNITS;

@@ -6,7 +6,7 @@ import { markText, missingText, spanText, timeText, keysOf } from "../../../back
 import type { Mark } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
-/** Resolves to the histories with this id, or to all. Rejects as readCatalogue and chooseCluster. */
+/** Resolves to the histories with this id, or to all. Rejects with RaftKvError if there are none. */
 export async function shownClusters(
   store: ObjectStore,
   clusterId: string | null,

@@ -10,11 +10,11 @@ import { currentAccounts, withLogin } from "../../shared/password.ts";
 interface LastingConnection {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
-  /** null: without --user. */
+  /** The user to log in as; null without --user. */
   readonly user: AgentUser | null;
 }
 
-/** Needs no running cluster. Rejects with UsageError and RaftKvError. */
+/** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
 export async function lastingConnection(
   values: ValuesOf<ConnectionOptions> & Pick<CommonValues, "given" | "httpsOption">,
 ): Promise<LastingConnection> {

@@ -51,7 +51,7 @@ function latencyRow(label: string, cells: readonly string[]): string {
   return label.padEnd(8) + cells.map((cell) => cell.padStart(12)).join("");
 }
 
-/** null: nothing was measured. Times are in microseconds. */
+/** Returns the latency statistics in microseconds; null if nothing was measured. */
 export function latencyJson(histogram: RecordableHistogram, suffix = ""): object | null {
   if (histogram.count === 0) return null;
   const { count, mean, max } = histogram;

@@ -5,10 +5,10 @@ import type { BenchReply, BenchTarget } from "./target.ts";
 import { keyName, Workload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
-  /** Each client has one call in flight. */
+  /** The number of concurrent clients, each with one call in flight. */
   readonly clients: number;
   /**
-   * null: a client sends its next call when the one before has ended. A slow cluster is then called less often, and the
+   * The target rate. With null, a client sends its next call when the one before has ended. A slow cluster is then called less often, and the
    * calls that would have waited are never measured. With a rate, call k is due k / rate seconds after the start, and
    * its latency counts from then, even if all clients were busy.
    */
@@ -21,22 +21,22 @@ export interface BenchOptions extends WorkloadOptions {
 }
 
 export interface BenchResult {
-  /** How long was measured: less than asked for after an interruption. */
+  /** The duration of the measurement, which an interruption shortens. */
   readonly seconds: number;
-  /** Calls that succeeded in this time. */
+  /** The number of calls that succeeded during the measurement. */
   readonly answered: number;
-  /** Latencies, in microseconds, of the successful calls that were due in this time. */
+  /** Latencies, in microseconds, of the successful calls that were due during the measurement. */
   readonly puts: RecordableHistogram;
   readonly gets: RecordableHistogram;
   readonly all: RecordableHistogram;
-  /** The gets among them that found their key. */
+  /** The number of measured gets that found their key. */
   readonly found: number;
   /** With a rate: how late a call was sent at most, and the calls that were due but never sent. */
   readonly longestLagMs: number;
   readonly unsent: number;
   /** The calls that were in flight at an interruption. */
   readonly unanswered: { readonly calls: number; readonly longestMs: number };
-  /** Failed calls that were due in this time, by error code. */
+  /** Failed calls that were due during the measurement, by error code. */
   readonly errors: ReadonlyMap<string, ErrorCount>;
   /** Elections since the load began; null when no server answers any more. */
   readonly elections: number | null;
@@ -46,7 +46,7 @@ export interface BenchResult {
 
 export interface ErrorCount {
   readonly count: number;
-  /** The message of the first one. */
+  /** The message of the first error with this code. */
   readonly example: string;
 }
 
@@ -106,9 +106,9 @@ class Load {
   readonly #options: BenchOptions;
   readonly #workload: Workload;
   readonly #startMs = performance.now();
-  /** The measurement begins here … */
+  /** When the measurement begins. */
   readonly #fromMs: number;
-  /** … and ends here. */
+  /** When the measurement ends. */
   #untilMs: number;
   #sent = 0;
   #measured = 0;

@@ -18,11 +18,11 @@ export interface TargetOptions {
 export interface BenchReply {
   readonly code: string;
   readonly error: string;
-  /** Of a get: whether the key exists. */
+  /** Whether a get found its key. */
   readonly found?: boolean;
 }
 
-/** Nothing here retries: an error is what the benchmark wants to count. */
+/** The cluster under test. Calls are never retried, because the benchmark counts errors. */
 export interface BenchTarget extends Disposable {
   call(operation: LoadOperation): Promise<BenchReply>;
   /** Writes a batch of encoded writes. */
@@ -139,7 +139,7 @@ export class ServersTarget implements BenchTarget {
     const leader = this.#leader;
     const result = await send(inTurn(inTurn(this.#servers, leader), turn)).catch(resultOf);
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
-    // The first of many calls that fail moves on to the next server, the others follow it.
+    // Only the first of several concurrent failures advances to the next server.
     if (isGone && leader === this.#leader) this.#leader = (leader + 1) % this.#servers.length;
     return result;
   }

@@ -13,7 +13,7 @@ export type LoadOperation =
   | { readonly kind: "put"; readonly key: Buffer; readonly value: Buffer }
   | { readonly kind: "get"; readonly key: Buffer };
 
-/** Values are parts of one long random text, which starts at one of this many places. */
+/** Values are slices of one random text, starting at one of this many offsets. */
 const DIFFERENT_VALUES = 65_536;
 const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 

@@ -88,7 +88,7 @@ async function verdictsOf(
     return (await frontend.call("CompareMembers", {}, leftMs())).verdicts;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    // The process at --address is of an earlier release.
+    // An older server lacks CompareMembers, so compare the members from here.
     if (isUnknownCall(error)) return compareAt(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }

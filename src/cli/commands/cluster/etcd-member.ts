@@ -8,7 +8,7 @@ import { shellWord } from "../../../health/command-text.ts";
 /** A name that --initial-cluster can hold, and that a terminal shows as text. */
 const USABLE_NAME = /^[^,=\s\p{C}]{1,253}$/u;
 
-/** Prints only the flags on stdout, so that a script can pass them on. Rejects with UsageError and RaftKvError. */
+/** Adds a member, and prints only its start flags on stdout, so that a script can pass them on. Rejects with UsageError and RaftKvError. */
 export async function addEtcdMember(
   etcd: EtcdClient,
   name: string,

@@ -127,7 +127,7 @@ async function readFiles(directory: string, sinceMs: number): Promise<EventsRepl
   return { events: mergeJournals(journals), members, isRedacted: false, nowMs: Date.now() };
 }
 
-/** Asks for the whole range each time, because a member that returns brings old events. */
+/** Polls and prints new events. Each poll covers the whole range, because a member that comes back brings older events. */
 async function printNew(
   first: EventsReply,
   read: () => Promise<EventsReply>,

@@ -26,7 +26,8 @@ export const newClusterCommand = clientCommand({
     erase: flag("Stop the present cluster, and ERASE ALL ITS DATA"),
     yes: flag("Do not ask"),
   },
-  // While the local frontend is down, a script must not erase the cluster of ETCDCTL_ENDPOINTS.
+  // Ignore etcdctl's variables by default: if the local frontend is down, --erase must not hit the cluster in
+  // ETCDCTL_ENDPOINTS.
   usesVariables: ({ given }) => "endpoints" in given,
   timeoutSeconds: 20,
   examples: ["new-cluster 3"],

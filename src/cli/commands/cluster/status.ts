@@ -76,7 +76,7 @@ export async function clusterStatus(
   tlsFiles: TlsFiles | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    // The second request lacks our checks of certificates, so it must not reach a server that they have refused.
+    // `askWhyWaiting` lacks RaftKV's own certificate checks, so skip it for a server that failed them.
     const isSilent =
       error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsRefusal);
     const why = isSilent ? await askWhyWaiting(address, tlsFiles) : null;
@@ -90,7 +90,7 @@ export function backupLines(members: readonly MemberStatus[]): string {
     .join("\n");
 }
 
-/** The name of a member may have a newline. */
+/** Formats a problem as one line. The text is escaped, because a member's name may contain a newline. */
 export function problemLine({ severity, text }: Problem): string {
   return `${severity}: ${printable(text)}`;
 }

@@ -1,4 +1,4 @@
-/** Asks every address of `raftkv check` which cluster it serves. Clients use all of them. */
+/** Asks every address given to `raftkv check` which cluster it serves, because clients may use any of them. */
 import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
@@ -8,11 +8,11 @@ import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
 
-/** A silent address must leave time for the comparison. */
+/** The timeout for addresses after the first, so that a silent one leaves time to compare the members. */
 const FURTHER_ADDRESS_MS = 3000;
 
 interface Connection {
-  /** The first one has responded. */
+  /** The addresses to ask. The first is known to respond. */
   readonly addresses: readonly string[];
   readonly timeout: number;
   readonly dialer: Dialer;
@@ -20,7 +20,7 @@ interface Connection {
 }
 
 export interface Survey {
-  /** Of the cluster with the most running members, and the time of day at which it arrived. */
+  /** The status of the cluster with the most running members, and when it arrived. */
   readonly main: ServedCluster & { readonly arrivedMs: number };
   /** The answers of other clusters. */
   readonly strangers: readonly ServedCluster[];
@@ -45,7 +45,7 @@ export async function survey({ addresses, timeout, dialer, tlsFiles }: Connectio
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
-    // Another view of the same cluster would hide that the first address is cut off.
+    // Use the first address's view of that cluster: a healthier view would hide that this address is partitioned.
     main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     strangers: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),

@@ -4,7 +4,7 @@ import { formatTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
-/** Infinity: there is no limit. */
+/** The terminal's size. Infinity means unlimited. */
 export interface Screen {
   readonly columns: number;
   readonly rows: number;
@@ -18,7 +18,7 @@ interface Row {
 
 interface Column {
   readonly heading: string;
-  /** A narrow terminal loses the columns that have only zeros, and then those with the highest numbers. */
+  /** The drop order in a narrow terminal: all-zero columns go first, then those with the highest rank. */
   readonly rank: number;
   readonly text: (load: LoadFigures, reply: TopReply) => string;
 }
@@ -41,10 +41,10 @@ const COLUMNS: readonly Column[] = [
   { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => short(laggingWatches) },
 ];
 
-/** Columns give way until names and examples have this much room. */
+/** Columns are dropped until names and examples get these widths. */
 const NAME_WIDTH = 26;
 const EXAMPLE_WIDTH = 18;
-/** So many columns matter more than the examples. */
+/** This many columns are kept even if the examples then do not fit. */
 const MAIN_COLUMNS = 4;
 const MAX_HOSTS = 5;
 
@@ -64,7 +64,7 @@ export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): 
       printable(`partial: ${memberName(member)} has recorded ${time(member.windowMs ?? 0)}`),
     ),
   ];
-  // Hosts say something new only if one has several connections.
+  // The host table would repeat the client table unless a host has several connections.
   const hasHosts = hosts.some(({ load }, at) => load.cost !== clients[at]?.load.cost);
   const hostRows = hasHosts ? hosts.slice(0, Math.max(0, Math.min(MAX_HOSTS, (screen.rows - 12) / 4))) : [];
   const free = screen.rows - head.length - 5 - (hostRows.length === 0 ? 0 : hostRows.length + 2);
@@ -84,7 +84,7 @@ function memberName({ id, name }: MemberLoad): string {
   return `member ${id}${name === "" ? "" : ` (${name})`}`;
 }
 
-/** All tables have the same columns. */
+/** Renders the tables with one shared column layout that fits `width`. */
 function tableLines(
   tables: readonly (readonly [heading: string, rows: readonly Row[]])[],
   reply: TopReply,

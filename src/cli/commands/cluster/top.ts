@@ -15,7 +15,7 @@ import { printRemark, printText, trustedCodes, printData } from "../../shared/te
 import { pastTime, seconds } from "../../shared/values.ts";
 import { topJson, topText, type Screen } from "./top-view.ts";
 
-/** The terminal's second screen, without a cursor and without wrapping, and back. */
+/** Escape codes that enter and leave the alternate screen, with the cursor and line wrapping off. */
 const ENTER_SCREEN = trustedCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
 const LEAVE_SCREEN = trustedCodes("\u001B[?7h\u001B[?25h\u001B[?1049l");
 const CLEAR_SCREEN = trustedCodes("\u001B[H\u001B[J");
@@ -63,7 +63,7 @@ export const topCommand = clientCommand({
         using connection = new FrontendConnection(address, timeout, dialer);
         using quit = quitKey();
         const ended = AbortSignal.any([signal, quit.signal]);
-        // A call to a member that hangs must not delay the end.
+        // Close the connection on quit, so that a hung call does not delay the exit.
         ended.addEventListener("abort", () => connection[Symbol.dispose]());
         await follow(() => ask(connection), Math.max(MIN_INTERVAL_MS, interval), json, ended).catch(
           (error: unknown) => {
@@ -100,7 +100,7 @@ function quitKey(): Disposable & { readonly signal: AbortSignal } {
   };
 }
 
-/** The terminal stops a process that reads it from the background, as under `timeout`. */
+/** Returns whether this process may read the terminal. A background process, as under `timeout`, would get SIGTTIN. */
 function isInForeground(): boolean {
   if (!existsSync(PROCESS_STAT)) return true;
   const fields = readFileSync(PROCESS_STAT, "latin1")
@@ -110,7 +110,7 @@ function isInForeground(): boolean {
   return group === foregroundGroup;
 }
 
-/** Only the first call must succeed: a cluster in trouble may miss later ones. */
+/** Refreshes the display until aborted. Failures after the first call are shown and retried, except for denied permission. */
 async function follow(
   ask: () => Promise<TopReply>,
   intervalMs: number,

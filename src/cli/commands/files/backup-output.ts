@@ -13,14 +13,14 @@ const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|r
 const IN_SERVER_DIRECTORY = /^(.*\/server_\d+)\/[^/]+$/;
 const ETCD_FILE = /\/member\/(?:snap\/db|wal\/[^/]+\.wal)$/;
 
-/** The rename of a draft would replace the link /dev/stdout. */
+/** Returns whether `file` means stdout. /dev/stdout counts, because an atomic rename would replace that link. */
 export function isStdout(file: string): boolean {
   return file === "-" || file === "/dev/stdout";
 }
 
 /**
  * Writes the chunks to stdout or to a file, and resolves to warnings. A file that is more than twice as large as the new one is
- * kept as FILE.previous: it may be the only backup, and the command a slip for `import`, or the cluster a new, empty one. Rejects
+ * kept as FILE.previous: it may be the only backup, and the command typed by mistake for `import`, or the cluster a new, empty one. Rejects
  * with RaftKvError "failedPrecondition" if the file is one of a server, with ClosedPipeError, and as writeOutputFile.
  */
 export async function writeBackup(

@@ -1,4 +1,4 @@
-/** The files of a state directory as JSON, without the secrets in them: people send what is printed to others. */
+/** The files of a state directory as JSON, without the secrets in them: users share this output. */
 import { basename } from "node:path";
 import { COMMIT_HINT, STOP_MARK } from "../../../engine/storage/log/commit-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -39,7 +39,7 @@ const TEXT_FILES = new Set([
   "frontend.lock",
 ]);
 
-/** Returns the records of a file; null for a log, a snapshot or an unknown name. They end with RaftKvError at damage. */
+/** Returns the records of a file; null for a log, a snapshot or an unknown name. The iteration throws RaftKvError at damage. */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
   const name = basename(path);
   if (isValueFile(name)) return segmentRecords(fs, path);
@@ -55,7 +55,7 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     const json = decodeTextRecord(line, 0, line.length - 1);
     if (json === null) throw corrupted(path, offset, "this line is damaged");
     const record: Record<string, unknown> = JSON.parse(json);
-    // A file of users has the sections of a snapshot as pairs.
+    // A users file stores snapshot sections as [name, values] pairs.
     const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
     const newest: unknown = Array.isArray(record["stamps"]) ? record["stamps"][3] : "";
     if (typeof newest === "string" && newest !== "")
@@ -63,14 +63,17 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     yield isUsersFile
       ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
       : Object.fromEntries(Object.entries(record).map(withoutSecrets));
-    // It is overwritten in place, so the end of a longer line may follow.
+    // The commit hint is overwritten in place, so the tail of an older, longer line may follow.
     if (basename(path) === COMMIT_HINT) return;
   }
 }
 
 type Section = readonly [name: string, values: unknown];
 
-/** The second of the two values of "auth" signs tokens, and the second of the three of each user is a password's hash. */
+/**
+ * Redacts a section: the token key is the second value of "auth", and the password hash the second of each user's three
+ * values.
+ */
 function withoutSecrets([name, values]: Section): Section {
   if ((name !== "auth" && name !== "users") || !Array.isArray(values)) return [name, values];
   return [name, values.map((value, at) => (at % 3 === 1 && value !== null ? HIDDEN : value))];

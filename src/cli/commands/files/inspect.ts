@@ -74,7 +74,10 @@ export const inspectCommand = command({
   },
 });
 
-/** Only the state file names the segments of a checkpoint. Without them, an intact one looks like a backup that is cut short. */
+/**
+ * Throws for a checkpoint that no state file names. Its segments are unknown, so it would be misreported as a truncated
+ * backup.
+ */
 async function refuseUnnamed(fs: FileSystem, path: string): Promise<void> {
   const directory = dirname(resolve(path));
   if (snapshotIndexOf(basename(path)) === null || stateFileServer(`${basename(directory)}.json`) === null)
@@ -99,7 +102,7 @@ function* logParts({ entries, damage }: LogInspection, asJson: boolean): Generat
   yield asJson ? `],"damage":${JSON.stringify(damage)}}\n` : "\n";
 }
 
-/** Prints a record a line while they are read. With --json, damage is a last line. */
+/** Prints each record on a line as it is read. With --json, damage is reported in a final line. */
 async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
   const damage = await printAll(jsonLines(records), printData).then(() => null, faultOf);
   if (asJson && damage !== null) await printData(`${exactJson({ damage })}\n`);
@@ -133,7 +136,7 @@ async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<D
   };
 }
 
-/** Lease ids have 64 bits, and become text. */
+/** Serializes to JSON with 64-bit integers, such as lease ids, as strings. */
 function exactJson(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }

@@ -1,4 +1,4 @@
-/** `raftkv snapshot restore --to`: supplies the backup for an order to restore. */
+/** `raftkv snapshot restore --to`: sends a backup to a member that waits for it because of --order ID:restore. */
 import { randomUUID } from "node:crypto";
 import { Authenticator } from "../../../auth/identity.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
@@ -33,7 +33,7 @@ export const RESTORE_TO_OPTIONS = {
 
 type Values = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
 
-/** Throws UsageError and RaftKvError. */
+/** Returns the service that sends `source` to the member at --to. Throws UsageError or RaftKvError. */
 export function restoreTo(source: string, values: Values): Service {
   const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
@@ -69,7 +69,7 @@ export function restoreTo(source: string, values: Values): Service {
   };
 }
 
-/** Of an archive, it reads the cluster `replaced`, unless --from-cluster names another one. */
+/** Yields the snapshot to send. From an archive it restores the cluster `replaced`, unless --from-cluster names another. */
 async function* snapshotOf(
   source: string,
   values: Values,

@@ -73,7 +73,7 @@ export const salvageCommand = command({
   },
 });
 
-/** Resolves to the copy of a state file that is damaged. */
+/** Reads the state file, falling back to its copy if it is damaged or missing. */
 async function readState(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
   try {
     if (!fs.exists(path)) throw corrupted(path, null, "there is no such file, and no copy of it");
@@ -85,7 +85,7 @@ async function readState(fs: FileSystem, path: string, directory: string): Promi
   }
 }
 
-/** Applies the log, also entries that nobody has acknowledged. Resolves to the damage that has ended it early, or to null. */
+/** Applies the log, including uncommitted entries. Resolves to the damage that has ended it early, or to null. */
 async function replay(
   fs: FileSystem,
   directory: string,

@@ -13,7 +13,7 @@ import { openPart, verifyPart } from "../../../engine/storage/values/segment-rea
 import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 
-/** Longer than any request. A damaged length must not fill the memory. */
+/** Caps a key or value length, so that a damaged length cannot exhaust memory. No request is this large. */
 const MAX_FIELD_BYTES = 16 * 1024 * 1024;
 
 /**

@@ -159,7 +159,7 @@ export const snapshotRestoreCommand = command({
       directory,
       servers,
     );
-    // Otherwise --start would create an empty cluster in the default directory.
+    // Mention the setting for a custom directory, or --start would create an empty cluster in the default one.
     const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
     const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
     const origin =

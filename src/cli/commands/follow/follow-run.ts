@@ -9,7 +9,10 @@ import { Agent } from "../../../standby/agent.ts";
 import { reload } from "../../../standby/loading.ts";
 import { done } from "../../shared/result.ts";
 
-/** Left to itself, the collector lets the buffers of snapshots and comparisons pile up to hundreds of megabytes. */
+/**
+ * Garbage collection is forced above this RSS. Otherwise buffers of snapshots and comparisons pile up to hundreds of
+ * megabytes.
+ */
 const COLLECT_FROM_BYTES = 160 * 1024 * 1024;
 const COLLECT_EVERY_MS = 250;
 
@@ -54,7 +57,7 @@ export const followRunCommand = command({
       });
     }
     const agent = new Agent(parts);
-    // A refusal is an error of the command, not an event in the log.
+    // Connect before the service starts, so that a refusal fails the command instead of only being logged.
     await agent.begin();
     return {
       kind: "service",

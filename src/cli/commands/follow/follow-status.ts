@@ -12,7 +12,7 @@ import { done } from "../../shared/result.ts";
 import { formerSourceReport } from "./former-source.ts";
 import { standbySide } from "./sides.ts";
 
-/** The field `state` keeps the values of release 0.4. */
+/** Maps each phase to the JSON field `state`, which keeps the values of release 0.4. */
 const STATES = {
   loading: "loading",
   following: "following",

@@ -115,7 +115,7 @@ async function planLifting(side: Side, source: Link): Promise<Plan> {
   const fences = (await alarmsOf(source)).filter(isFence);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
-  // Also without authentication, which may have been disabled behind the fence.
+  // Warn even if authentication is off, because a client may have disabled it while the source was fenced.
   const warning = (await hasUnsafeFence(side, source))
     ? ` ${UNCHECKED_RIGHTS} If it had users, check them now.`
     : "";

@@ -1,4 +1,4 @@
-/** Looks for the source of a cluster that has taken over, in commands that lack the credentials of that source. */
+/** Checks whether a standby's former source is running again after a takeover, without the source's credentials. */
 import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
@@ -15,7 +15,7 @@ interface Report {
   readonly notes: readonly string[];
 }
 
-/** Only the cluster id of the source is a problem, because its addresses may have gone to any other server. */
+/** Probes the former source's addresses. Only a server with its cluster id is a problem, because addresses can be reused. */
 export async function formerSourceReport(state: StandbyState, own: Connection): Promise<Report> {
   const { source, advertised, sourceClusterId } = notesOf(state);
   const addresses = [...new Set([...source, ...advertised])];
@@ -34,7 +34,10 @@ export async function formerSourceReport(state: StandbyState, own: Connection): 
   };
 }
 
-/** Resolves to null if nothing accepts a connection, and to "" if the server does not tell. Sends no password, token or secret. */
+/**
+ * Resolves to the cluster id at `address`: null if the port is closed, "" if the server gives none. Sends no password,
+ * token or secret.
+ */
 async function clusterAt(address: string, own: Connection): Promise<string | null> {
   if ((await probePort(address)) !== "open") return null;
   const answers = await Promise.all(

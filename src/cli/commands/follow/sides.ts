@@ -27,7 +27,7 @@ import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 const STEP_BYTES = 512 * 1024;
 const ALLOWANCE = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
 
-/** Its text is kept, because "https://" asks for TLS. */
+/** The SOURCE argument. It stays unparsed text, because an "https://" scheme enables TLS. */
 export const SOURCE = argument(
   {
     expected: reachableAddresses.expected,
@@ -76,7 +76,7 @@ type SourceValues = ValuesOf<typeof SOURCE_OPTIONS> &
   CommonValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
 type StandbyValues = ValuesOf<ConnectionOptions> & CommonValues;
 
-/** Rejects with UsageError and RaftKvError. */
+/** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
 export async function sourceSide(values: SourceValues): Promise<Side> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
@@ -113,7 +113,7 @@ async function sourceAccounts(user: string, file: string | null): Promise<readon
   return [{ name, password }];
 }
 
-/** The variables of etcdctl do not count, because they may be meant for either side. Rejects as `sourceSide`. */
+/** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
 export async function standbySide(values: StandbyValues): Promise<Side> {
   try {
     const { addresses, tlsFiles, user } = await destinationOf(values, false);
@@ -137,7 +137,10 @@ function ofSide(name: Side["name"], cause: unknown): RaftKvError {
   );
 }
 
-/** The file is read again for each login. The former password is tried, too, because the standby gets a new one later. */
+/**
+ * Returns a provider that rereads the password file for each login. It also offers the previous password, as the
+ * standby may lag.
+ */
 function loginsOf(first: readonly Account[], file: string | null): Side["logins"] {
   let latest = first;
   let former: readonly Account[] = [];
@@ -149,14 +152,14 @@ function loginsOf(first: readonly Account[], file: string | null): Side["logins"
   };
 }
 
-/** Rejects as `sourceSide`. */
+/** Builds the dependencies of the standby's agent from the flags. Rejects with UsageError or RaftKvError. */
 export async function followParts(
   values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
   compareEveryMs: number,
 ): Promise<FollowParts> {
   refuseCopiedPod();
   const [source, standby] = [await sourceSide(values), await standbySide(values)];
-  // /tmp is often in memory.
+  // Default to /var/tmp, because /tmp is often in memory.
   const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
   const budget = new Budget(systemClock, {
     ...ALLOWANCE,
@@ -164,7 +167,7 @@ export async function followParts(
   });
   return {
     source: { ...source, budget },
-    // The standby has the users of the source.
+    // Try the source's accounts too, because the standby replicates its users.
     standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
     clock: systemClock,
     log: createLogger("follow"),

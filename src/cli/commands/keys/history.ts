@@ -23,7 +23,7 @@ import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
-/** A table also ends after so many bytes of keys and values, because its rows have whole keys. */
+/** A table also ends after this many bytes of keys and values, because its rows have whole keys. */
 const TABLE_BYTES = 64 * 1024 * 1024;
 
 export const historyCommand = clientCommand({
@@ -75,7 +75,7 @@ export const historyCommand = clientCommand({
   },
 });
 
-/** Resolves to null for all that there is, and to Infinity for nothing. Reports if earlier changes are gone. */
+/** Resolves to the first revision to show: null for the whole history, Infinity for none. Warns if earlier changes are gone. */
 async function firstRevisionOf(
   past: HistorySource,
   since: PastPoint | null,
@@ -93,12 +93,12 @@ async function firstRevisionOf(
   }
   if (since === null || outcome === "compacted" || outcome === "unknown") return null;
   if (outcome === "found") return revision;
-  // This rejects, unless only the clocks differ.
+  // `findPoint` rejects a point in the future, unless clock skew alone explains it.
   await findPoint(past, since);
   return Infinity;
 }
 
-/** A change whose time is unknown may be recent enough. One after `start` is, whatever its clock has shown. */
+/** Returns whether a change matches --since. Changes without a time match, as do all after `start`, whatever their timestamp. */
 function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Moment): boolean {
   if (since === null) return true;
   return since.kind === "revision"

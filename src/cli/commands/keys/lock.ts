@@ -33,7 +33,7 @@ export const lockCommand = clientCommand({
       using frontend = new FrontendConnection(addresses, timeout, dialer);
       await frontend.reach();
       const connection = frontend.failover(login);
-      // As RaftKvError, an outage ends the wait.
+      // Convert a failure to RaftKvError, so that an outage ends the wait instead of being retried.
       const newLease = (budget: Budget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) => frontend.rethrow(error));
       await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
@@ -50,7 +50,7 @@ export const lockCommand = clientCommand({
   }),
 });
 
-/** `signal` ends only the wait: the command needs the lock until it has ended. */
+/** Acquires the lock. `signal` cancels only the wait, because the command needs the lock until it exits. */
 async function waitForLock(contender: Contender, signal: AbortSignal): Promise<HeldLock> {
   using line = new LiveLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
@@ -77,7 +77,7 @@ async function runWith(lock: HeldLock, words: readonly string[], signal: AbortSi
     try {
       process.kill(-child.pid, name);
     } catch {
-      // It has just ended.
+      // The process group has already exited.
     }
   };
   const killAtOnce = (): void => kill("SIGKILL");
@@ -87,14 +87,14 @@ async function runWith(lock: HeldLock, words: readonly string[], signal: AbortSi
     kill("SIGTERM");
     timer = setTimeout(killAtOnce, isKeyGone(lock) ? 0 : lock.lease.remainingMs);
   });
-  // A second signal ends this process at once.
+  // A second signal exits this process at once, and the command must not outlive it.
   process.on("exit", killAtOnce);
-  // Ctrl-Z would stop this process, which renews the lease, but not the command.
+  // Ignore Ctrl-Z: it would suspend the lease renewal while the command keeps running.
   process.on("SIGTSTP", () => {});
   const exitCode = await child.exited;
   forget();
   clearTimeout(timer);
-  // What the command has started must not outlive a lost lock.
+  // The command's child processes must not outlive a lost lock.
   if (lock.signal.aborted) killAtOnce();
   process.off("exit", killAtOnce);
   return exitCode;
@@ -102,7 +102,7 @@ async function runWith(lock: HeldLock, words: readonly string[], signal: AbortSi
 
 function spawn(words: readonly string[]): Bun.Subprocess {
   try {
-    // In a process group of its own, so that signals reach the processes that the command starts, too.
+    // Use a new process group, so that signals also reach the command's children.
     return Bun.spawn([...words], { stdio: ["inherit", "inherit", "inherit"], detached: true });
   } catch (error) {
     throw new RaftKvError("io", describeError(error), { cause: error });

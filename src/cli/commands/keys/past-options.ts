@@ -108,9 +108,9 @@ export async function openHistorySource(
 /** What --at and --from have chosen. */
 export interface Reading {
   readonly past: HistorySource;
-  /** null: the cluster's present keys. */
+  /** The revision to read; null for the cluster's current keys. */
   readonly revision: Revision | null;
-  /** For the output of --json. */
+  /** Extra fields for the --json output. */
   readonly fields: { readonly at?: object };
 }
 

@@ -12,7 +12,7 @@ const REASONS = {
   leaseEnded: "the lease has ended",
 } as const;
 
-/** Of each reason, in the plan. The result lists all that the tally has. */
+/** How many skipped keys the plan lists per reason. The final result lists all recorded keys. */
 const PLAN_KEYS = 20;
 
 export function planText(tally: UndoTally): string {
@@ -26,7 +26,7 @@ export function planText(tally: UndoTally): string {
   ].join("\n");
 }
 
-/** `tally` is the plan if there was nothing to write. */
+/** Returns the summary of an undo. `tally` counts the applied keys, or the planned ones if there was nothing to write. */
 export function resultText(undo: Undo, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;
   const revisions = [...undo.revisions].toSorted((a, b) => a - b);

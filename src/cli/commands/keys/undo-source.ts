@@ -19,7 +19,10 @@ export interface RunningCluster extends AppliedLineage {
   readonly clusterId: string;
 }
 
-/** The revisions of another history mean other writes, so they cannot guard keys. Throws RaftKvError. */
+/**
+ * Chooses the archived history to undo from. Only --to may use a foreign history, whose revision numbers mean other
+ * writes. Throws RaftKvError.
+ */
 export function historyToUndoFrom(
   location: string,
   histories: readonly HistoryCatalogue[],
@@ -41,7 +44,8 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = sharedIndex(each, running);
-    // Without waypoints, a later history is the sign that the agent has found no proof.
+    // Without lineage samples, trust only the newest history: a later one means that the agent could not confirm
+    // continuity.
     if (isPastOf(each, running)) return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isBeforeEntry(each, point, shared);
   });
@@ -56,7 +60,7 @@ export function isPastOf({ clusterId, objects }: HistoryCatalogue, running: Runn
 }
 
 /**
- * Resolves to whether the last revision of an archive without waypoints has the same time in the cluster. Rejects with RaftKvError if
+ * Resolves to whether the last revision of an archive without lineage samples has the same time in the cluster. Rejects with RaftKvError if
  * it has not, unless the user has named the history to copy keys from it.
  */
 export async function hasSameStamp(
@@ -74,7 +78,10 @@ export async function hasSameStamp(
   );
 }
 
-/** As `findPoint`. A time after the end of an archive means its last revision only if the cluster says so. */
+/**
+ * Resolves a point in the running cluster's own archive. The cluster maps a time if it can, since it knows about later
+ * writes.
+ */
 export async function findArchivedPoint(
   archive: HistorySource,
   cluster: HistorySource,

@@ -161,7 +161,7 @@ async function applied(undo: Undo, found: FoundPoint, kind: UndoGoal["kind"]): P
       throw error;
     },
   );
-  // A time such as "10m ago" would mean another revision by then.
+  // Advise the resolved revision, because a relative time such as "10m ago" would differ on the next run.
   const again = `run the command again${kind === "to" ? ` with --to ${found.revision}` : ""}`;
   const advice = failure?.code === "permissionDenied" ? `check your login and --prefix, and ${again}` : again;
   const message = failure && `${failure.message}. The undo is not complete: ${advice}`;
@@ -188,7 +188,7 @@ function isComplete({ counts }: Undo["planned"]): boolean {
   return counts.changedAgain + counts.tooLarge === 0;
 }
 
-/** One line at a terminal, and a line every few seconds elsewhere. */
+/** Shows progress as one updating line at a terminal, and otherwise as a log line every few seconds. */
 class Progress implements Disposable {
   readonly #line = new LiveLine();
   #total: number | null = null;

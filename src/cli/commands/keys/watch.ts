@@ -40,7 +40,7 @@ export const watchCommand = clientCommand({
   timeoutSeconds: 5,
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
-    // To a watch, the empty key means the first one.
+    // An empty key watches the smallest possible key, "\0".
     const range = rangeFields(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
     return {
       kind: "job",
@@ -48,7 +48,7 @@ export const watchCommand = clientCommand({
         using frontend = new FrontendConnection(addresses, timeout, dialer);
         // A member serves watches also without a leader.
         const startsLocally = await isMember(address, timeout, dialer);
-        // The watch waits for a leader, but not for a process.
+        // During an outage, keep waiting for a leader, but fail if no server is reachable.
         const onOutage = async (next: number): Promise<void> => {
           await frontend.reach().catch((cause: RaftKvError) => {
             throw new RaftKvError(cause.code, `${cause.message}; continue with --from ${next}`, { cause });
@@ -74,7 +74,7 @@ export const watchCommand = clientCommand({
   },
 });
 
-/** A deletion has the version 0. */
+/** Formats a change as a JSON line. Version 0 marks a deletion. */
 function jsonLine(kv: KeyValue): string {
   const key = keyToJson(kv.key);
   const revision = Number(kv.mod_revision);

@@ -157,9 +157,10 @@ interface SubjectValues {
   readonly base64: boolean;
 }
 
-/** Throws UsageError. */
+/** Returns the prefix or user that the limit applies to. Throws UsageError. */
 function subjectOf({ prefix, "for-user": user, user: login, base64, ...rest }: SubjectValues): LimitSubject {
-  // Without authentication a login is ignored, and a limit that was meant for one user would hold for all.
+  // Reject PREFIX with a passwordless --user: it was probably meant to limit one user, but the limit would apply to
+  // all.
   const hasPassword =
     login?.includes(":") === true || rest["password-file"] !== null || "RAFTKV_PASSWORD" in process.env;
   if (prefix !== null && (user !== null || (login !== null && login !== "root" && !hasPassword)))

@@ -1,4 +1,4 @@
-/** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, one --user names the subject. */
+/** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, one --user names the user to limit. */
 import type { CliCommand } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 
@@ -11,7 +11,7 @@ export function withUserAsSubject(command: CliCommand): CliCommand {
   return { ...command, run: async (args) => command.run(respelled(command, args)) };
 }
 
-/** Throws UsageError. */
+/** Rewrites the --user that names the limited user to --for-user. Throws UsageError. */
 function respelled({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserOption[] = [];
   for (let at = 0; at < args.length; at++) {
@@ -24,7 +24,7 @@ function respelled({ options }: CliCommand, args: readonly string[]): readonly s
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // A password must not become the name of a limit, which is stored and logged. Beside another user, root is the login.
+  // A password must not become the name of a limit, which is stored and logged. Of two users, root is the login.
   const names = users.filter(({ text }) => !text.startsWith("root:"));
   const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
   if (subject?.text.includes(":") === true)

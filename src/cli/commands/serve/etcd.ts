@@ -46,7 +46,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
 import type { AutomaticIntent } from "../../../server/lifecycle/model/intent.ts";
 
-/** As in etcd. */
+/** The minimum interval of watch progress notifications, as in etcd. */
 const MIN_PROGRESS_MS = 100;
 
 export const etcdCommand: CliCommand = {

@@ -33,7 +33,7 @@ import { pageResponse } from "../../../web/pages.ts";
 import { VERSION } from "../version.ts";
 import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
 
-/** The command without a name. */
+/** The default command, which runs when no command name is given. */
 export const frontendCommand = command({
   name: "",
   summary:
@@ -116,7 +116,7 @@ export const frontendCommand = command({
     const base = { config, tls, authenticator: new Authenticator({ dialer, secretPath, distrustsClients }) };
     const agentCommand = await agentCommandOf(values, config, secretPath);
     if (servers !== null) return routing(base, servers);
-    // The servers must read the same files.
+    // Pass the frontend's config, TLS and secret files on to the servers that it starts.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
     const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
     const args = [

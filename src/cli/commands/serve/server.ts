@@ -46,7 +46,7 @@ import { OtherIdError } from "../../../server/lifecycle/steps/refusing.ts";
 
 const MAX_PORT = 65_535;
 
-/** To listen on one of these means to listen on several addresses. */
+/** Hosts that expand to several listen addresses. */
 const SEVERAL_HOSTS: ReadonlySet<string> = new Set(["localhost", "0.0.0.0", "::"]);
 
 export const serverCommand = command({
@@ -199,7 +199,8 @@ export const serverCommand = command({
         const announcement = server.isJoining()
           ? waitingAnnouncement(id, config, values.listen, values.advertise)
           : null;
-        // An operator has to add it first, maybe in the script that has started it.
+        // A joining server reports ready at once, because the script that started it may still have to run `member
+        // add`.
         const untilReady = async (): Promise<void> =>
           announcement === null ? server.untilReady() : undefined;
         return { announcement, untilReady, stopped: server.stopped, stop: () => server.stop() };
@@ -262,7 +263,7 @@ function creationOf({
   return { kind: "rejoin", id, clusterId, members: voters };
 }
 
-/** `address` null: config.ini decides. */
+/** Returns the hosts and port to listen on. A null `address` uses config.ini. */
 function listeningOf(id: number, config: Config, address: HostAndPort | null): Omit<Listening, "tls"> {
   const port = serverPort(config, id);
   if (address === null || (address.host === config.baseAddress && address.port === port)) {
@@ -303,7 +304,7 @@ function clientPortOf(
   };
 }
 
-/** Tells how to add a server that waits for it. */
+/** Returns the message that shows the `member add` command for a joining server. */
 function waitingAnnouncement(
   id: number,
   config: Config,

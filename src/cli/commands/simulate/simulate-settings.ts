@@ -122,7 +122,7 @@ function parseObject(text: string): Readonly<Record<string, unknown>> {
     const value: unknown = JSON.parse(text);
     if (isObject(value)) return value;
   } catch {
-    // Reported below.
+    // Invalid JSON gets the UsageError below.
   }
   throw new UsageError(`--settings must be a JSON object, for example '{"servers":3,"faults":["kill"]}'`);
 }

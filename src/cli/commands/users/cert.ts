@@ -18,7 +18,7 @@ const CA_DIRECTORY = "ca";
 const CA_CERT = join(CA_DIRECTORY, "ca.crt");
 const CA_KEY = join(CA_DIRECTORY, "ca.key");
 
-/** Local clients and frontends use these. */
+/** Hosts added to every server certificate, for local clients and frontends. */
 const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "::1"];
 
 const days = integer(1, 36_500);
@@ -36,7 +36,7 @@ export const certServerCommand = command({
   },
   options: {
     out: option("DIRECTORY", directoryPath, "Where to write ca.crt, tls.crt and tls.key", "server"),
-    // If nobody thinks of it in time, the cluster stops.
+    // The default is ten years, because an unnoticed expiry stops the cluster.
     days: option("N", days, "How long the certificate is valid", "3650"),
   },
   examples: ["cert server 10.0.0.1,10.0.0.2,10.0.0.3"],
@@ -82,7 +82,8 @@ export const certCaCommand = command({
 async function create(directory: string, subject: Subject): Promise<CommandResult> {
   const fs = new OsFileSystem();
   const old = await certificateIn(fs, directory);
-  // Running servers would notice the new files, and lose each other.
+  // Never overwrite a server certificate with a client's: running servers would reload it and lose their peer
+  // connections.
   if (old !== null && isForServers(old) && subject.hosts.length === 0) {
     throw new RaftKvError(
       "failedPrecondition",
@@ -91,7 +92,7 @@ async function create(directory: string, subject: Subject): Promise<CommandResul
   }
   const { ca, isNew } = await findOrCreateCa(fs);
   const { cert, key } = await createCertificate(ca, subject);
-  // Without its CA, the old certificate cannot be created again.
+  // Back up a certificate from another CA, because it cannot be reissued here.
   const isForeign = old !== null && !isIssuedByOneOf(old, ca.cert);
   const oldFiles = isForeign ? await keepCopies(fs, directory, ["ca.crt", "tls.key", "tls.crt"]) : null;
   await write(fs, directory, { "ca.crt": ca.cert, "tls.key": key, "tls.crt": cert });
@@ -108,7 +109,7 @@ async function create(directory: string, subject: Subject): Promise<CommandResul
   return done(lines.join("\n"), { ok: true, directory, until, oldFiles });
 }
 
-/** Resolves to null if there is none that can be read. */
+/** Resolves to the certificate in `directory`; null if it is missing or invalid. */
 async function certificateIn(fs: OsFileSystem, directory: string): Promise<X509Certificate | null> {
   const text = await readText(fs, join(directory, "tls.crt"));
   try {

@@ -4,10 +4,10 @@ import { argument, command, flag, option } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
 import { freeText, hostList } from "../../shared/values.ts";
 
-/** Admission webhooks can take this long. */
+/** The timeout of Kubernetes API calls, which must allow for slow admission webhooks. */
 const TIMEOUT_MS = 30_000;
 
-/** A Job of the chart runs it, so `raftkv --help` does not list it. */
+/** An internal command for a Job of the Helm chart, hidden from `raftkv --help`. */
 export const chartSecretsCommand = command({
   name: "chart-secrets",
   summary: "Create the missing Secrets of the Helm chart, from a pod",

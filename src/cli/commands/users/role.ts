@@ -124,7 +124,7 @@ interface RangeOptions {
   readonly base64: boolean;
 }
 
-/** Throws UsageError. */
+/** Returns the key range that KEY and the range flags select. Throws UsageError. */
 function selectedRange(text: string, { prefix, "range-end": end, base64 }: RangeOptions): KeyRange {
   if (prefix && end !== null) throw new UsageError("--prefix and --range-end exclude each other");
   if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");

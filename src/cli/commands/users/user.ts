@@ -124,7 +124,7 @@ export const userDeleteCommand = clientCommand({
 
 async function newPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return (await passwordsIn(file))[0];
-  // The text after a colon may be a password.
+  // Do not echo the text after a colon, because the user may have meant it as a password.
   const hint = user.includes(":")
     ? "The colon and what follows it are part of the name, and not a password. "
     : "";

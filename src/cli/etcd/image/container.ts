@@ -4,13 +4,13 @@ import { basename, dirname, join } from "node:path";
 import type { Environment } from "../flags.ts";
 
 export interface Container {
-  /** "/", except in tests. */
+  /** The container's root directory: "/", except in tests. */
   readonly root: string;
   /** The mount points below the root. */
   readonly volumes: readonly string[];
 }
 
-/** Returns null outside that image. */
+/** Returns the container's root and volumes; null outside RaftKV's etcd-compatible image. */
 export function containerOf({ RAFTKV_IMAGE_ROOT: root }: Environment): Container | null {
   if (!root) return null;
   const points = readFileSync("/proc/self/mountinfo", "utf8")
@@ -39,7 +39,7 @@ function isWithin(path: string, directory: string): boolean {
   return join(path, "/").startsWith(join(directory, "/"));
 }
 
-/** The path need not exist. */
+/** Resolves the symbolic links in a path that need not exist. */
 function withoutLinks(path: string): string {
   try {
     return realpathSync(path);

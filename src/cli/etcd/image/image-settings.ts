@@ -12,10 +12,10 @@ import { executeAgain } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA, translated, userFor } from "./bitnami.ts";
 import { containerOf, isOnVolume, isUsed, type Container } from "./container.ts";
 
-/** NAME.etcd is in the working directory. These are those of other images, and the volume in etcd's manual. */
+/** Where to look for NAME.etcd: the working directories of other etcd images, and the volume in etcd's manual. */
 const PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
 
-/** Throws UsageError. */
+/** Parses etcd's settings. In the image, also translates Bitnami's variables and picks the data directory. Throws UsageError. */
 export function readSettings(
   args: readonly string[],
   environment: Environment,
@@ -36,7 +36,8 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
   const bitnami = join(container.root, BITNAMI_DATA);
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
-    // Older images of etcd work in "/". Bitnami's script overrides the variable, whose value may thus never have been used.
+    // Look where the previous image may have kept the data: older etcd images run in "/", and Bitnami's overrides
+    // ETCD_DATA_DIR.
     const meant = [
       own,
       resolve(container.root, flags["data-dir"]),
@@ -52,7 +53,7 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
   return used ?? candidates.find(isKept) ?? own;
 }
 
-/** The image starts as root, as that of etcd does. For Bitnami's data directory, the process starts again as Bitnami's user. */
+/** Drops from root to Bitnami's user if the data is in Bitnami's directory. The image starts as root, like etcd's. */
 export function takeImageUser(flags: Flags): void {
   const container = containerOf(process.env);
   const directory = dataDirectoryOf(flags);
@@ -65,7 +66,7 @@ export function takeImageUser(flags: Flags): void {
   } catch {
     return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
   }
-  // Until then, the files in /proc/self belong to root.
+  // Re-execute after setuid, or the files in /proc/self would still belong to root.
   executeAgain(MEMBER_SETTINGS);
 }
 

@@ -7,7 +7,7 @@ const BARE_FORCE =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
   "Use --replace-cluster ID@TERM:force:NAME: a member without a leader logs the value";
 
-/** Throws UsageError. */
+/** Validates the --auto-join flags, and returns them with the flags that they imply. Throws UsageError. */
 export function withJoiningFlags(given: Flags): Flags {
   const flags = { ...given, "auto-join": given["auto-join"] || given["stateful-set"] !== null };
   const problem = peersProblem(flags) ?? orderProblem(flags);
@@ -26,7 +26,7 @@ export function overruled(given: Flags): readonly (readonly [name: string, reaso
   return rows.filter(([isGiven]) => isGiven).map(([, name, reason]) => [name, reason]);
 }
 
-/** Returns the value of `AutoJoin.order`. */
+/** Returns the recovery order that --replace-cluster, --survivor and --restore express, such as "ID:restore"; "" for none. */
 export function orderOf({ "replace-cluster": cluster, survivor, restore }: Flags): string {
   if (cluster === null) return "";
   if (parseOrder(cluster) !== null) return cluster;
@@ -58,7 +58,8 @@ function orderProblem(flags: Flags): string | null {
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";
-  // Otherwise the new cluster would be empty. In a StatefulSet, the first member waits for a backup to be sent.
+  // Without --restore the new cluster would be empty. A StatefulSet is exempt: its first member waits for a backup to
+  // be sent.
   if (kind === "restore" && restore === null && flags["stateful-set"] === null)
     return `--replace-cluster ${cluster} needs --restore FILE`;
   if (kind !== "force" && flags["force-new-cluster"])

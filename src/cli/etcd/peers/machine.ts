@@ -3,7 +3,7 @@ import { OS_NAMES } from "../../../net/dialing/os-network.ts";
 import { isOfThisMachine } from "../../../net/dialing/own-hosts.ts";
 import { SystemNames } from "../../../net/dialing/system-names.ts";
 
-/** What a member asks its machine to find itself among its peers. */
+/** The host name, addresses and DNS lookups with which a member identifies itself among its peers. */
 export interface Machine extends Pick<SystemNames, "targetsOf"> {
   readonly hostName: string;
   addressesOf(host: string): Promise<readonly string[]>;

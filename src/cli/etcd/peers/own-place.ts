@@ -1,4 +1,9 @@
-/** Lets all members have the same flags: each finds its name and its URLs among the peers. */
+/**
+ * Lets all members have the same flags: each finds its name and its URLs among the peers.
+ *
+ * Example: with --auto-join and --initial-cluster m{n}=http://m{n}.example:2380, the host m4 takes the name m4,
+ * advertises http://m4.example:2380, and listens on 0.0.0.0:2380.
+ */
 import { isIP } from "node:net";
 import { formatAddress, formatUrl, parseUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -24,17 +29,17 @@ import {
 import { asInitialCluster, namedByHosts, ownRecord, srvUrls } from "./srv-records.ts";
 
 const RETRY_MS = 2000;
-/** In the data directory. It has the URL of the member's SRV record, so that a restart needs no name server. */
+/** A file in the data directory that caches the URL of the member's SRV record, so that a restart needs no DNS. */
 const RECORD_FILE = "raftkv-srv-record";
 
 export interface Place {
-  /** With the name, the URLs and the initial cluster that were found. */
+  /** The flags, completed with the discovered name, URLs and initial cluster. */
   readonly flags: Flags;
-  /** null: the flags ask for no search. */
+  /** This member and its peers; null if no discovery was needed. */
   readonly found: Pick<AutoJoin, "self" | "peers"> | null;
 }
 
-/** Resolves as `findPlace`, but waits for DNS until `stop` is aborted. */
+/** Retries `findPlace` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
 export async function waitForPlace(settings: Settings, stop: AbortSignal): Promise<Place> {
   for (; ; await Bun.sleep(RETRY_MS)) {
     try {
@@ -48,7 +53,7 @@ export async function waitForPlace(settings: Settings, stop: AbortSignal): Promi
   }
 }
 
-/** Writes no file. Rejects with UsageError, and with RaftKvError "unavailable" while DNS does not tell the place. */
+/** Discovers the member's name and URLs without writing files. Rejects with UsageError, or "unavailable" while DNS lacks them. */
 export async function findPlace(given: Settings, machine: Machine = thisMachine()): Promise<Place> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
@@ -159,7 +164,7 @@ function givenUrls({ flags, sources }: Settings): readonly ServerUrl[] {
 }
 
 function withUrls({ flags, sources }: Settings, own: NamedUrl): Flags {
-  // A name may not resolve yet, or only to 127.0.1.1.
+  // For a host name, listen on all addresses: it may not resolve yet, or only to 127.0.1.1.
   const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };
   const reachable = (url: ServerUrl): ServerUrl => (isWildcard(url) ? { ...url, host: own.host } : url);
   const [client, ...further] = flags["listen-client-urls"];

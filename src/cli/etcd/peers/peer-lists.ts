@@ -16,13 +16,13 @@ export function foundersIn(urls: readonly NamedUrl[]): readonly NamedUrl[] {
     .toSorted((a, b) => ((a.sortKey ?? a.name) < (b.sortKey ?? b.name) ? -1 : 1));
 }
 
-/** Throws UsageError. */
+/** Throws UsageError if there are too many initial members, or two share a URL. */
 export function checkFounders(founders: readonly NamedUrl[]): void {
   if (founders.length > MAX_MEMBERS || new Set(founders.map(formatAddress)).size < founders.length)
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
-/** Returns peers without a pattern. */
+/** Returns a PeerList for explicit URLs, which have no ordinals. */
 export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList {
   return {
     founders: async () => foundersIn(await urls()).map(peerNameOf),

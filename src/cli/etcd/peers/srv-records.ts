@@ -12,7 +12,10 @@ import type { Flags } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
 import { shortName, type Machine } from "./machine.ts";
 
-/** Rejects with RaftKvError "unavailable" if there are none. Both lookups must succeed: a part of the members could found a second cluster. */
+/**
+ * Looks up the peer URLs. Rejects with RaftKvError "unavailable" if there are none or either lookup fails, because a
+ * partial list could bootstrap a second cluster.
+ */
 export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly ServerUrl[]> {
   const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
   const secure = `_etcd-server-ssl${suffix}._tcp.${flags["discovery-srv"]}`;
@@ -35,7 +38,7 @@ export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly 
   return distinct;
 }
 
-/** Records have no names. These are the same at all members, whatever their --name is, so that --survivor means one member. */
+/** Names SRV targets after their hosts. The names ignore --name, so that --survivor means the same member everywhere. */
 export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
   const areDistinct = new Set(urls.map(({ host }) => shortName(host))).size === urls.length;
   return Array.from(urls, (url) => {
@@ -44,7 +47,7 @@ export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
   });
 }
 
-/** Returns the value of --initial-cluster that says the same to the member `own`. */
+/** Returns the --initial-cluster value that is equivalent to the SRV records, for the member `own`. */
 export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Flags["initial-cluster"] {
   const [first, ...further] = Array.from(urls, (url) => {
     const address = formatAddress(url);

@@ -9,7 +9,7 @@ import { UsageError } from "../result.ts";
 import { directoryPath, filePath, freeText } from "../values.ts";
 import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
-/** Refuses other URLs and mistyped ones, which would become directories on this machine. */
+/** Reads a directory or an s3:// URL. Other or mistyped URLs are refused, because they would become local directories. */
 export const archiveLocation: ValueReader<string> = {
   expected: "a directory or s3://BUCKET/PREFIX",
   read(text) {
@@ -69,7 +69,7 @@ export function givenS3Flag(values: ArchiveValues): string | null {
   return given === undefined ? null : `--${given}`;
 }
 
-/** Opens the objects of an archive. Rejects with UsageError, and as `openObjectStore`. */
+/** Opens the objects of an archive. Rejects with UsageError or RaftKvError. */
 export async function openArchiveObjects(
   location: string,
   values: ArchiveValues,

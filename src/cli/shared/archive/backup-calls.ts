@@ -9,7 +9,7 @@ export interface BackupConnection {
   readonly dialer: Dialer;
 }
 
-/** Rejects with RaftKvError. */
+/** Makes one call to the Backup service on a new connection. Rejects with RaftKvError. */
 export async function callBackup<M extends "ForgetArchive" | "ReadLineage">(
   { address, timeout, dialer }: BackupConnection,
   method: M,

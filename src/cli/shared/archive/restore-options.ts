@@ -33,7 +33,7 @@ export const RESTORE_OPTIONS = {
 
 export type RestoreValues = ValuesOf<typeof RESTORE_OPTIONS>;
 
-/** Opens an archive for reading. For a time of the last seconds, it waits for the next upload of a running agent. */
+/** Opens an archive for reading. For a very recent time, it waits for the next upload of a running agent. */
 export async function openArchiveAt(
   location: string,
   values: ValuesOf<typeof ARCHIVE_OPTIONS>,
@@ -56,7 +56,7 @@ function explainWait(maxMs: number): Promise<void> {
   );
 }
 
-/** Its `open` rejects with UsageError for a time in the future. */
+/** Returns a lazily opened archive source. Opening rejects with UsageError if --at is in the future. */
 export function archiveSourceOf(location: string, values: RestoreValues): ArchiveSource {
   const { at: point, "from-cluster": clusterId } = values;
   const open = async (signal?: AbortSignal): ReturnType<ArchiveSource["open"]> => {
@@ -78,7 +78,7 @@ export function restoredArchiveOf(
   values: RestoreValues,
   needed: string,
 ): ArchiveSource | null {
-  // Only opening it refuses a local path, so a member that has data still starts.
+  // An S3 flag with a local path fails only when the archive is opened, so that a member that has data still starts.
   if (path !== null && givenS3Flag(values) !== null)
     return archiveSourceOf(archiveLocation.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);
@@ -100,7 +100,7 @@ function kindOf(path: string): "file" | "directory" | "missing" {
   try {
     return statSync(path).isDirectory() ? "directory" : "file";
   } catch {
-    // Reading it reports why.
+    // The later read of the path reports the actual error.
     return "missing";
   }
 }

@@ -1,4 +1,7 @@
-/** The connection flags for the commands that a command advises. Variables apply to those too, so only given options are repeated. */
+/**
+ * Builds the connection flags for commands that messages suggest. Only explicit options are repeated, as variables
+ * still apply.
+ */
 import type { CallFlags } from "../../../health/command-text.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import type { GivenOptions } from "../command.ts";
@@ -13,7 +16,7 @@ interface Connection {
   readonly login: { readonly name: string } | null;
 }
 
-/** Names only `address`, because the other addresses may serve another cluster. */
+/** Returns the flags for raftkv and etcdctl. They name only `address`, because the other addresses may serve another cluster. */
 export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, address: string): CallFlags {
   const url = `${tlsFiles === null ? "http" : "https"}://${address}`;
   const isDefault = !("endpoints" in given) && addresses.length === 1;
@@ -21,7 +24,7 @@ export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, a
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(FILE_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
-  // etcdctl refuses a flag beside its variable. With --address, the variables may mean another cluster, so that is wanted.
+  // etcdctl refuses a flag whose variable is set, so omit it, unless the variable may be for another cluster.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
     "address" in given ||

@@ -35,7 +35,7 @@ export async function isMember(address: string, timeoutMs: number, dialer: Diale
     await connection.call(PROBE, {});
     return true;
   } catch (error) {
-    // A refusal is a response, too.
+    // Any error other than "unavailable" shows that a server has responded.
     if (!(error instanceof RaftKvError) || error.code === "unavailable") throw error;
     return false;
   }

@@ -11,20 +11,20 @@ import { etcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts"
 
 export interface Destination {
   readonly addresses: readonly string[];
-  /** null: without TLS. */
+  /** The TLS files; null for plaintext. */
   readonly tlsFiles: TlsFiles | null;
-  /** null: without a login. */
+  /** The user to log in as, or null. */
   readonly user: GivenUser | null;
 }
 
-/** Of Debian, of Red Hat, and of Alpine and macOS. */
+/** The system CA bundles of Debian, Red Hat, and Alpine or macOS. */
 const SYSTEM_CAS: readonly string[] = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
   "/etc/ssl/cert.pem",
 ];
 
-/** Rejects with UsageError and RaftKvError. */
+/** Resolves the addresses, TLS files and user from options and variables. Rejects with UsageError or RaftKvError. */
 export async function destinationOf(
   values: Pick<CommonValues, "given" | "httpsOption">,
   usesVariables: boolean = true,
@@ -41,7 +41,7 @@ export async function destinationOf(
   return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, user };
 }
 
-/** Throws UsageError. */
+/** Returns the TLS files that the options and variables select; null for plaintext. Throws UsageError. */
 export function tlsFilesOf(
   given: GivenOptions,
   variables: EtcdctlVariables,

@@ -1,6 +1,6 @@
 /**
  * Decides whether a command uses the ETCDCTL_ variables. They describe one cluster, so either all of them count or none does. Earlier
- * releases ignored them, so every sign of another cluster wins.
+ * releases ignored them, so any hint that another cluster is meant disables them.
  */
 import { existsSync } from "node:fs";
 import { connect } from "node:net";
@@ -17,7 +17,7 @@ const NAMES = ["endpoints", "cacert", "cert", "key", "user", "password"] as cons
 export type EtcdctlVariables = { readonly [Name in (typeof NAMES)[number]]?: string };
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2379";
-/** Credentials that etcdctl does not know. Without an address, they are for the local frontend. */
+/** Credential options that etcdctl lacks. Without an address, they imply the local frontend. */
 const OWN_OPTIONS: readonly string[] = ["tls", "secret", "password-file"];
 const OWN_FILES: readonly string[] = ["config.ini", SETTINGS.Servers.persistent_state_path.default];
 
@@ -68,7 +68,10 @@ async function signOfFrontend(given: GivenOptions): Promise<string | null> {
   return (await mayBeFrontend(DEFAULT_ADDRESS)) ? `a frontend seems to run at ${DEFAULT_ADDRESS}` : null;
 }
 
-/** A frontend that hangs or is overloaded counts. A server without HTTP/2 does not: `kubectl proxy` has the same default port. */
+/**
+ * Probes for a frontend. A hung server counts as one, but a server without HTTP/2 does not: `kubectl proxy` uses the
+ * same port.
+ */
 function mayBeFrontend(address: string): Promise<boolean> {
   const socket = connect(splitAddress(address), () => socket.write(HTTP2_PREFACE));
   return new Promise<boolean>((resolve) => {
