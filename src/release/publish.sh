@@ -38,6 +38,6 @@ for suffix in "" -etcd; do
 done
 helm push "$chart" "oci://$image/charts"
 
-# Last, because only this step cannot be repeated, and it announces the others.
+# This step comes last, because only it cannot be repeated, and it announces the others.
 gh release create "v$version" --verify-tag --title "RaftKV $version" $files SHA256SUMS TESTED.txt --notes \
   "Images: \`$image:$version\` and \`$image-etcd:$version\`. Chart: \`helm install raftkv oci://$image/charts/raftkv --version $version\`."

@@ -45,7 +45,7 @@ volumeClaimTemplates:
 {{- end -}}
 {{- end }}
 
-{{/* Takes a quantity. The API server rewrites those, for example 1.5Gi as 1536Mi. */}}
+{{/* Normalizes a quantity for comparison. The API server rewrites quantities, for example 1.5Gi as 1536Mi. */}}
 {{- define "raftkv.bytes" -}}
 {{- $units := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 -}}
 {{- $number := regexFind "^[0-9.]+" (toString .) -}}

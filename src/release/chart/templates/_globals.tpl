@@ -1,6 +1,6 @@
 {{/* The values under "global". A parent chart may use these keys in another way, so a value of another type is no error. */}}
 
-{{/* Takes a list of the context and a key. */}}
+{{/* Returns a value under "global". Takes a list of the context and a key. */}}
 {{- define "raftkv.global" -}}
 {{- $value := get ((first .).Values.global | default dict) (last .) -}}
 {{ if and (kindIs "string" $value) (not (first .).Values.ignoreGlobal) }}{{ $value }}{{ end }}

@@ -36,7 +36,7 @@
 {{- end -}}
 {{- end }}
 
-{{/* For an installation that has no StatefulSet yet. */}}
+{{/* Checks an installation that has no StatefulSet yet. */}}
 {{- define "raftkv.checkInstall" -}}
 {{- $name := include "raftkv.name" . -}}
 {{- range include "raftkv.unknownSecurityFields" . | fromJsonArray -}}

@@ -65,13 +65,13 @@ securityContext:
 - { name: ETCDCTL_KEY, value: /run/raftkv-tls/tls.key }
 {{- end }}
 
-{{/* These differ in a namespace that was restored under another name. Members and agents then refuse to start. */}}
+{{/* These two variables differ in a namespace that was restored under another name. Members and agents then refuse to start. */}}
 {{- define "raftkv.namespaceVariables" -}}
 - { name: RAFTKV_CHART_NAMESPACE, value: {{ quote .Release.Namespace }} }
 - { name: RAFTKV_POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
 {{- end }}
 
-{{/* 0440, or 0444 without fsGroup, because the files of a Secret then belong to root alone. */}}
+{{/* The file mode is 0440, or 0444 without fsGroup, because the files of a Secret then belong to root alone. */}}
 {{- define "raftkv.secretMode" -}}
 {{ hasKey (include "raftkv.securityContext" . | fromJson) "fsGroup" | ternary 288 292 }}
 {{- end }}

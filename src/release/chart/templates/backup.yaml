@@ -13,7 +13,7 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
-{{- /* What opens the archive in the agent's pod, one argument on each line. Members print it in their commands. */}}
+{{- /* The arguments that open the archive in the agent's pod, one argument on each line. Members print it in their commands. */}}
 {{- define "raftkv.archiveArguments" -}}
 {{- if .Values.backup.enabled -}}
 {{ .Values.backup.archive | default "/var/lib/raftkv/archive" }}
