@@ -1,4 +1,4 @@
-/** Collects what each member knows only of itself. A member or a frontend asks all members in its caller's name, and needs no leader. */
+/** Collects per-member data by calling every member with the original caller's identity. No leader is needed. */
 import { RaftKvError, describeError, expectedError } from "../base/errors.ts";
 import type { CallContext } from "./rpc-server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -16,9 +16,9 @@ export interface MembersRequest<Reply> {
   readonly current: CurrentCluster;
   readonly call: CallContext;
   readonly method: readonly [ServiceName, string];
-  /** With `to`, only that member is meant. */
+  /** The request. If it has `to`, only that member is called. */
   readonly args: Recipient;
-  /** Continues "its release is too old". */
+  /** The words that follow "its release is too old" in the error for a member that lacks the method. */
   readonly purpose: string;
   /** The member that serves the call; null at a frontend. `read` may throw RaftKvError. */
   readonly own: {
@@ -59,7 +59,8 @@ export async function askMembers<Reply>(
         error: "",
       };
     } catch (error) {
-      // A frontend leaves the check of the rights to the members. One that is behind may not know that they are needed.
+      // A frontend relies on the members to check permissions. One refusal is final, because a lagging member may not
+      // know yet that authentication is enabled.
       if (own === null && isRefusal(error)) throw error;
       return {
         id,

@@ -10,13 +10,13 @@ interface ChangeContext {
   readonly node: Pick<Node, "status" | "execute" | "changeConfiguration">;
   readonly clock: Clock;
   readonly audit: Pick<Audit, "requested">;
-  /** Of the call that asks for the change. */
+  /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
 }
 
 const POLL_MS = 20;
 
-/** Makes the change. Retries until the deadline while the leader is too new for it. */
+/** Commits a membership change. Retries until the deadline while a newly elected leader is not ready for changes. */
 export async function commitChange(
   context: ChangeContext,
   wanted: ConfigurationChange,
@@ -35,8 +35,8 @@ export async function commitChange(
 }
 
 /**
- * Keeps the id of a member from the next new one, which a repeated removal would hit. The record is in the log before the removal,
- * so nothing waits for it.
+ * Records a member's id so that it is not reused: a retried removal would otherwise remove the new member. The record
+ * precedes the removal in the log, so there is no need to wait for it.
  */
 export function reserveId({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;

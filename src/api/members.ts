@@ -5,7 +5,7 @@
  *   1. MemberAdd records its peer URLs under an unused id, and adds it as a non-voter.
  *   2. The server joins (server/lifecycle/steps/joining.ts), and publishes its name and client URLs (server/publishing.ts).
  *   3. The leader promotes it when it has caught up, unless it was added as a learner.
- * So a member that never starts does not endanger the majority (M5).
+ * So a member that never starts does not endanger the quorum.
  */
 import { formatAddress, parseUrl, urlOfAddress } from "../base/config/peers.ts";
 import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts";
@@ -23,7 +23,7 @@ export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
 
 export const UNSTARTED: Description = { name: "", clientUrls: [] };
 
-/** Which members have TLS: as their `urls` say, or else like this one. */
+/** Decides whether a member uses TLS: by `urls` if it is listed there, otherwise by this member's `isTls`. */
 interface Schemes {
   readonly urls: PeerUrls | null;
   readonly isTls: boolean;
@@ -119,13 +119,16 @@ export class Members {
     return result;
   }
 
-  /** Returns what this server still has to pass to the leader's `publish`; null: nothing. */
+  /** Returns the description that this server still has to publish through the leader, or null if it is up to date. */
   unpublished(self: Member): Description | null {
     const own = this.#ownDescription(self);
     return this.#isRecorded(self, own) && !this.#awaitsVote(self) ? null : own;
   }
 
-  /** Makes steps 2 and 3 at the leader, as far as they are possible now. The member repeats the call until it sees the result. */
+  /**
+   * Records a member's description, or else promotes it if it awaits that. Runs at the leader; the member retries until
+   * it sees the result.
+   */
   async publish(id: MemberId, description: Description): Promise<void> {
     const member = memberOf(this.#node.status().configuration, id);
     if (member === null) return;
@@ -152,7 +155,7 @@ export class Members {
       isLearner = true,
       ...published
     } = this.#machine.clusterInfo.members.get(member.id) ?? {};
-    // The address and the URLs change in two entries, and a leader can fail between them.
+    // The recorded URLs may be stale: address and URLs change in separate entries, and a leader can fail between them.
     const areCurrent = peerAddressOf(peerUrls) === this.#addresses.advertised(member);
     return {
       ...(this.#own.name === undefined ? this.#defaultDescription(member) : UNSTARTED),

@@ -53,15 +53,15 @@ const PROBES = pathsWhere(
 );
 
 /**
- * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
- * these have taken every call. How many are served at a time is a matter of the memory budget.
+ * The most open calls per connection. It is high so that a client's watches cannot use up all streams and block its
+ * writes. The memory budget limits how many calls are served at once.
  */
 const MAX_OPEN_CALLS = 65_536;
 
-/** What a caller can count on at servers of every release. */
+/** The number of concurrent calls per connection that servers of every release accept. */
 export const MAX_CALLS_PER_CONNECTION = 1000;
 
-/** As in etcd: a request that exceeds its limit by more is refused as a message, with RESOURCE_EXHAUSTED. */
+/** As in etcd, a request that exceeds its size limit by more than this is rejected by the transport with RESOURCE_EXHAUSTED. */
 const MESSAGE_SLACK_BYTES = 512 * 1024;
 
 /** How long calls in flight may take to end when the server closes. */
@@ -70,7 +70,7 @@ const CLOSE_GRACE_MS = 500;
 /** How long `drain` waits for unary calls. A frontend kills a server that has not ended 3 s after SIGTERM. */
 const DRAIN_MS = 1500;
 
-/** After `drain`, only last answers and errors are left to send. */
+/** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
 const DRAINED_GRACE_MS = 100;
 
 export type GrpcPort = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
@@ -87,7 +87,7 @@ class NamedGrpcServer extends GrpcServer {
 export const newGrpcServer: GrpcServerFactory = (options) => new NamedGrpcServer(options);
 
 export interface RpcServerOptions {
-  /** Default: HTTP/2 over sockets. */
+  /** Creates the gRPC server. The default serves HTTP/2 over sockets. */
   readonly transport?: GrpcServerFactory;
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
@@ -95,18 +95,18 @@ export interface RpcServerOptions {
   /** Gets the address of a client whose connection the server has closed, and the reason. Default: `onRefused`. */
   readonly onDropped?: (client: string, reason: string) => void;
   readonly guard?: Pick<Guard, "check"> | null;
-  /** Default: without TLS. */
+  /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
   /** Where clients' calls wait for their turn. Default: a queue of its own. */
   readonly queue?: TurnQueue;
   /** The limit for requests to etcd's API. */
   readonly maxRequestBytes?: number;
-  /** Delays the calls that limits have rates for. */
+  /** Applies rate limits to calls. */
   readonly gate?: RateGate | null;
   readonly access?: CallPipeline["access"];
   /** Leaves out the methods that only members call. */
   readonly isForClients?: boolean;
-  /** See GrpcServerOptions. */
+  /** Called when a call begins. Returns a callback for its final status. */
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
 }
 
@@ -186,12 +186,12 @@ export class RpcServer {
     return [...METHODS.keys()].filter((path) => !this.#methods.has(path));
   }
 
-  /** Serves a connection that was made in another way than to the port. */
+  /** Serves a connection that the port did not accept, such as an in-memory one. */
   serve(connection: ByteStream): void {
     this.#server.serve(connection);
   }
 
-  /** See `Listener.listen`. */
+  /** Listens on all `hosts`, and resolves to the bound port. */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     const chosen = await this.#server.listen(hosts, port);
     listensOn(chosen);
@@ -212,7 +212,8 @@ export class RpcServer {
 
 function callerOf(path: string): Caller {
   const row = METHODS.get(path);
-  // Anybody can make an open call, so it must not keep a spare connection.
+  // Only Raft calls count as a member's. Anybody can make an unauthenticated call, so it must not hold a reserved
+  // connection.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || PROBES.has(path) ? "probe" : "client";
 }

@@ -7,9 +7,9 @@ import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wi
 import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
-/** For a call without a deadline. */
+/** The timeout for relaying a call that has no deadline. */
 const DEFAULT_TIMEOUT_MS = 60_000;
-/** A member that takes longer gets the next report. */
+/** The timeout for relaying a progress report. A member that misses one report gets the next. */
 const REPORT_TIMEOUT_MS = 400;
 
 /** Returns the service of a frontend. Each call goes to the member that it names, or else to the leader. */

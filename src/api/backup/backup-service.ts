@@ -62,7 +62,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
   return {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
-      // The caller may have lost its rights with these very entries.
+      // Check permissions again, because the entries just read may have revoked them.
       rights.check(call, NO_PERMISSIONS);
       return { ...reply, clientUrls: othersUrls(context, call) };
     },
@@ -146,7 +146,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
         isAdding = true;
         void expectArchive(archive, true).then(() => (isAdding = false));
       }
-      // A turn deletes the log files that the agent no longer needs.
+      // Wake the node, so that it deletes the log files that the backup agent no longer needs.
       node.wake();
       if (args.to === undefined) await tellOthers(args, call);
       return {};
@@ -188,7 +188,7 @@ function othersUrls(
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 
-/** Resolves to whether this member has soon applied every write that was acknowledged before the call. */
+/** Resolves to whether this member applies all previously acknowledged writes within CONFIRM_MS. */
 function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
   const late = Promise.withResolvers<boolean>();
   const timer = clock.setTimer(CONFIRM_MS, () => late.resolve(false));

@@ -1,15 +1,16 @@
 /**
- * The stages of a call at a member. Its declaration (net/methods.ts) decides what each does, and they share its `record`.
+ * The stages of a gRPC call at a member. The method's declaration (net/methods.ts) configures each stage, and the
+ * stages share the call's `record`.
  *
- *   admit       the kind of caller, unless the rights are checked later (auth/guard.ts)
- *   decode      the request, once (request.ts)
- *   limit       it by the rates of its keys, if its caller may touch those (../limits/rate-gate.ts)
- *   authorise   it by the latest rights
- *   handle      it
- *   answer      with the response (responses.ts), or with the status of an error
- *   account     for it (../load/finished-calls.ts)
+ *   admit       checks the kind of caller, unless permissions are checked later (auth/guard.ts)
+ *   decode      decodes the request, once (request.ts)
+ *   limit       applies the rate limits of its keys, if the caller may access them (../limits/rate-gate.ts)
+ *   authorise   checks the latest permissions
+ *   handle      runs the handler
+ *   answer      sends the response (responses.ts) or an error status
+ *   account     records the call's cost (../load/finished-calls.ts)
  *
- * RpcServer puts the first, the third and the last around every method. All are composed at the start, so a call looks nothing up.
+ * RpcServer wraps every method in admit, limit and account. The stages are composed at startup, not for each call.
  */
 import type { Declaration } from "../../net/declaration.ts";
 import { ERRORS } from "../../net/wire/error-codes.ts";
@@ -44,15 +45,15 @@ export interface CallPipeline {
   /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
   readonly queue: TurnQueue;
   readonly requestLimits?: RequestLimits;
-  /** Absent: the metadata "hasleader" has no effect. */
+  /** Returns whether a leader is known. If omitted, the metadata "hasleader" is ignored. */
   readonly hasLeader?: () => boolean;
-  /** Required for the check "linearizable". */
+  /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
   /** Admits each multiplexed call, because authentication may have been enabled since its stream began. Absent: anybody may call. */
   readonly guard?: Pick<Guard, "check"> | null;
 }
 
-/** In etcd, locks and elections are clients of the other services, and pass on only the text of these errors. */
+/** etcd's Lock and Election services report errors with these statuses as UNKNOWN, and keep only the text. */
 const REFUSALS: ReadonlySet<number> = new Set([
   STATUS.invalidArgument,
   STATUS.notFound,
@@ -79,7 +80,7 @@ export function serveUnary<Request>(
       call.fail(statusOf(rpc, error));
     }
   };
-  // A member builds the answer to a range only when its client has room.
+  // A Range needs no size estimate, because its response is built only when the client can receive it.
   const answerSize = rpc.path === RPC.KV.Range.path ? null : answerSizeOf(rpc);
   const method = unary(serve, isUrgent(rpc) ? null : pipeline.queue, answerSize);
   const borrowing: Method = (call) => {
@@ -90,7 +91,7 @@ export function serveUnary<Request>(
   return [rpc.path, rpc.borrowsRequest ? borrowing : method];
 }
 
-/** Such a method is between members, so it has no keys, no rates and no accounting. */
+/** Serves calls that share one stream. Only members make them, so key checks, rate limits and accounting are skipped. */
 function serveMultiplexed<Request>(
   { guard }: CallPipeline,
   rpc: Declaration<Request>,
@@ -164,7 +165,7 @@ function responder(rpc: Declaration): (call: ServerCall, response: object) => vo
   return (call, response) => sendReply(call, response, schema.frameResponse);
 }
 
-/** Returns what a call ends with. Any other error than GrpcError or RaftKvError is a bug, and ends the process. */
+/** Returns the gRPC error for a failed call. Any other error than GrpcError or RaftKvError is a bug, and ends the process. */
 function statusOf(rpc: Declaration, error: unknown): GrpcError {
   if (error instanceof GrpcError) {
     const hidesStatus = (rpc.service === "Lock" || rpc.service === "Election") && rpc.stream === undefined;

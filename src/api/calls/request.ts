@@ -16,7 +16,7 @@ export function schemaOf({ isNative, service, name }: Declaration): FramedRpc | 
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 
-/** The decoder throws GrpcError or RaftKvError. */
+/** Returns a method's request decoder, which caches its result in the call and throws GrpcError or RaftKvError. */
 export function decoderOf<Request>(
   rpc: Declaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,

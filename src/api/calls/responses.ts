@@ -1,17 +1,17 @@
-/** Sends the one response of a call, without holding more of it than its client has room for. */
+/** Sends unary responses, buffering no more than flow control lets the client receive. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { FramedRpc } from "../../net/wire/definition.ts";
 import { followed } from "../load/long-answers.ts";
 
-/** Longer responses do not count as held: one alone could fill the memory budget, and would never be delivered. */
+/** Longer responses are streamed outside the memory budget: a single one could exhaust it and never be delivered. */
 const MAX_HELD_BYTES = 64 * 1024 * 1024;
 const PIECE_BYTES = 256 * 1024;
 
 /** The largest message that clients can allow. */
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
 
-/** Responses with longer texts are encoded when their client has room for them. */
+/** A response with a longer string is encoded only when the client can receive it. */
 const SMALL_TEXT_LENGTH = 8192;
 
 export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void {
@@ -32,7 +32,7 @@ function* piecesOf(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);
 }
 
-/** Long texts and lists are not copied until the client has room for them. */
+/** Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. */
 export function sendReply(call: ServerCall, response: object, frame: FramedRpc["frameResponse"]): void {
   const values: readonly unknown[] = Object.values(response);
   const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);

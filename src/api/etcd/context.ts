@@ -15,7 +15,6 @@ import { etcdError, STANDBY } from "../../net/wire/etcd-errors.ts";
 export interface EtcdContext extends LeaderContext {
   /** Returns a random text that nobody can guess. */
   readonly newSecret: () => string;
-  /** For reading only. */
   readonly machine: StateReader;
   readonly access: StoreAccess;
   readonly rights: Rights;
@@ -24,7 +23,7 @@ export interface EtcdContext extends LeaderContext {
   readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
-  /** Of writes and transactions. */
+  /** The size limits for writes and transactions. */
   readonly requestLimits: RequestLimits;
   /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
   readonly queue: TurnQueue;

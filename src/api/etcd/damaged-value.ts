@@ -1,23 +1,26 @@
-/** How calls wait for a damaged value, and how they end without it (G6). */
+/** Lets calls wait while a corrupt value is repaired from another member, and fails them if it is not. */
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 const MAX_WAIT_MS = 7000;
-/** The explanation must arrive before the client gives up. */
+/** The wait ends this long before the call's deadline, so that the client receives the real error. */
 const ANSWER_MS = 200;
 
-/** A PAUSE among the pieces of a message, which waits for a damaged value. */
+/** An empty chunk that pauses a streamed message, like PAUSE, while a damaged value is being repaired. */
 export const WAIT: Uint8Array = new Uint8Array(0);
 
-/** For `catch` in the pieces of a message. Their sender asks again in every turn, so they wait only for a few seconds. */
+/**
+ * Returns WAIT if `error` is a damaged value that is being fetched, else throws. The sender polls in every turn, so
+ * this wait lasts only a few seconds.
+ */
 export function waitOrThrow(error: unknown): Uint8Array {
   if (error instanceof DamagedValue && error.search === "sought") return WAIT;
   throw explained(error);
 }
 
-/** Returns what a call ends with. Any other error than a damaged value stays as it is. */
+/** Converts a DamagedValue to a gRPC error. Returns other errors unchanged. */
 export function explained(error: DamagedValue): GrpcError;
 export function explained(error: unknown): unknown;
 export function explained(error: unknown): unknown {

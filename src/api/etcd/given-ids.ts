@@ -10,7 +10,7 @@ import { expectedError } from "../../base/errors.ts";
 
 export interface GivenIds {
   readonly routed: RoutedCall | null;
-  /** The only user who may use them; "": any. */
+  /** The only user who may use these ids, or "" for any user. */
   readonly user: ByteString;
   /** See ClientCall. */
   readonly sinceRevision: number | null;
@@ -18,10 +18,10 @@ export interface GivenIds {
 
 const NO_IDS: GivenIds = { routed: null, user: "", sinceRevision: null };
 
-/** The calls of a client arrive together, so this spares most hashes. */
+/** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
 let lastSession = { name: "", routerId: 0, user: "" };
 
-/** Throws GrpcError. */
+/** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
 export function givenIdsOf(call: { header(name: string): string | null }): GivenIds {
   const ofClient = call.header(CLIENT_CALL);
   const ofFrontend = call.header(ROUTED_CALL);
@@ -33,7 +33,7 @@ export function givenIdsOf(call: { header(name: string): string | null }): Given
   }
 }
 
-/** The session depends on the metadata alone. So it is the same at a member that does not know yet of authentication. */
+/** Derives the session from the metadata alone, so that a member that has not yet applied AuthEnable gets the same one. */
 function clientIds(text: string): GivenIds {
   const { secret, user, call, pending, sinceRevision } = parseClientCall(text);
   const name = secret + user;

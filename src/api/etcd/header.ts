@@ -7,7 +7,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
 import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
 
-/** The etcd whose API this is. Some clients turn each part into a number. */
+/** The etcd version that the API reports. Some clients parse each part as a number. */
 export const ETCD_VERSION = "3.7.0";
 
 /** Returns the revision in the header of a response. */

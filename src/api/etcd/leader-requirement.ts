@@ -6,7 +6,7 @@ import { etcdError } from "../../net/wire/etcd-errors.ts";
 export interface LeaderContext {
   readonly clock: Clock;
   readonly hasLeader: () => boolean;
-  /** The shortest one. It counts only above MIN_CHECK_MS. */
+  /** The minimum election timeout, used as the interval between leader checks if it exceeds MIN_CHECK_MS. */
   readonly electionTimeoutMs?: number;
 }
 
@@ -19,8 +19,8 @@ export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, cal
 }
 
 /**
- * For calls that last. Rejects with GrpcError if the client requires a leader and there is none, now or later for three
- * election timeouts.
+ * Monitors a long-lived call that requires a leader. Rejects with GrpcError if there is no leader now, or later for
+ * three election timeouts.
  */
 export async function lossOfLeader(context: LeaderContext, call: ServerCall): Promise<never> {
   checkLeader(context, call);

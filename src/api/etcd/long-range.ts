@@ -6,17 +6,17 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { explained, untilChanged } from "./damaged-value.ts";
 
-/** The least that work of several steps claims. So a connection has four at a time, and its others wait without growing. */
+/** The minimum memory that a multi-step read reserves. It limits a connection to four such reads, and the rest wait. */
 const LONG_WORK_BYTES = 1024 * 1024;
 
-/** What a version counts while it waits for the client: the reference to it. */
+/** The memory charged for each unsent key version: the size of a reference to it. */
 const REFERENCE_BYTES = 8;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "context canceled");
 
 /**
- * Takes all steps, but not more in one turn of the event loop than other calls leave time for. They may yield how many versions
- * they keep, which counts as memory of the call.
+ * Runs a generator to completion, sharing the event loop with other calls. The generator may yield the number of
+ * versions that it holds, which is charged to the call's memory.
  */
 export async function inTurns<R>(
   queue: TurnQueue,
@@ -61,7 +61,7 @@ export async function inSteps<R>(
 
 type Deadline = Partial<Pick<ServerCall, "remainingMs">>;
 
-/** Resolves when the next step may be taken. At the deadline, the steps get the error. */
+/** Waits until a damaged value can be read again. At the call's deadline, throws the error into the generator. */
 async function repaired(
   { clock }: TurnQueue,
   call: Deadline | null,
@@ -76,7 +76,7 @@ function nextStep<T, R>(
   steps: Generator<T, R, void>,
   pin: ClientPin | null,
 ): IteratorResult<T, R> {
-  // A client that has given up must not cost more.
+  // Stop working for a call that has been cancelled.
   if (call?.isOver === true) return steps.throw(CANCELLED);
   try {
     return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
@@ -90,7 +90,7 @@ const TOO_SLOW = new GrpcError(
   "the response was read too slowly: its revision has been compacted",
 );
 
-/** Returns a message that resets its call when a piece is taken after the pin has ended. */
+/** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
 export function underPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw TOO_SLOW;

@@ -1,5 +1,5 @@
 /**
- * Encodes the results of operations piece by piece, as their client takes them. The bytes are those of kv/txn/result-codec.ts. Sizes come
+ * Encodes the results of operations in chunks, as the client reads them. The bytes are those of kv/txn/result-codec.ts. Sizes come
  * first in protobuf, so they are computed without encoding anything.
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
@@ -30,23 +30,23 @@ import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
 import { WAIT, waitOrThrow } from "./damaged-value.ts";
 
-/** A piece takes well under a millisecond to encode. */
+/** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const PIECE_KEYS = 1024;
 const PIECE_BYTES = 256 * 1024;
 
-/** A piece of this size is not joined with others, which saves a copy. */
+/** A chunk of at least this size is sent without being merged with others, which saves a copy. */
 const LARGE_PIECE_BYTES = 8192;
 
-/** Responses up to this size are encoded at once: waiting for room would cost more than they do. */
+/** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const SMALL_BYTES = 8192;
 
-/** So many values are read without a pause, however slow the disk is. */
+/** Up to this many values are read without yielding, however slow the disk is. */
 const FEW_KEYS = 16;
 
 /** How many versions are measured in one step. */
 const STEP_KEYS = 8192;
 
-/** Returns the response, for `inTurns`. The versions must be pinned until its last piece is taken. `header` is its first field. */
+/** Builds a response that starts with `header`; run it with `inTurns`. Keep the versions pinned until the last chunk is read. */
 export function* responseInSteps(
   header: Buffer,
   result: OperationResult,
@@ -54,13 +54,13 @@ export function* responseInSteps(
 ): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
   const count = versionCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
-  // Without versions, a response is about as long as its request.
+  // A response without key-value pairs is about as small as its request, so encode it at once.
   if (count === 0) return encoded();
   if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
   const lists = listsOf(result);
   for (const list of lists) yield* list.find();
   const body = yield* measure(result, pace);
-  // Not every client reads a status that arrives within a message, so known damage fails the call before it.
+  // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
   for (const list of lists) yield* patiently(() => list.checkKnown());
   const { byteLength, pieces } = joined([whole(header), body]);
   if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: gathered(pieces) };
@@ -118,7 +118,7 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
   return joined(parts);
 }
 
-/** Returns where the results from `start` on end that can share a piece. Pieces for each would take ten times as long. */
+/** Finds the run of small results from `start` that fit in one chunk. A chunk per result would be ten times slower. */
 function shortResults(
   results: readonly OperationResult[],
   start: number,
@@ -170,8 +170,8 @@ function pieceFrom(versions: VersionList, start: number): PieceOfList {
 }
 
 /**
- * A piece that `gathered` does not keep is used again when the next one is taken. New buffers would take a tenth of a busy server's
- * time. `pace` is null if no values are read.
+ * Encodes a list in chunks. A large chunk's buffer is reused when the next chunk is requested, because allocating would
+ * take a tenth of a busy server's time. `pace` is null if no values are read.
  */
 function* piecesOf(
   pieces: readonly PieceOfList[],
@@ -206,7 +206,7 @@ function joined(parts: readonly LongMessage[]): LongMessage {
   return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), pieces: pieces() };
 }
 
-/** Joins small pieces, each of which would be a frame. */
+/** Merges small chunks, so that each does not become its own HTTP/2 frame. */
 function* gathered(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;

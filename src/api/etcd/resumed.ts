@@ -1,10 +1,10 @@
-/** Holds back calls that a server answers from its own state, while that may be older than one it has served (P12). */
+/** Delays local reads after a restart until the member has caught up with any state that it served before. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
-/** Enough for an election. */
+/** The longest wait for the member to catch up: enough for an election. */
 const MAX_WAIT_MS = 3000;
 const POLL_MS = 20;
 

@@ -46,19 +46,19 @@ export interface EtcdServicesOptions {
   readonly capacity: Capacity;
   readonly members: Members;
   readonly log: Logger;
-  /** See WatchContext. */
+  /** How often idle watches get a progress notification. */
   readonly progressMs: number | undefined;
-  /** See Engine. */
+  /** Registers a listener that runs after log entries have been applied. */
   readonly onApplied: (listener: () => void) => void;
-  /** See LeaderContext. */
+  /** The minimum election timeout. */
   readonly electionTimeoutMs?: number;
   readonly routing: Routing;
   readonly clock: Clock;
-  /** See NodeParts. */
+  /** Returns the wall-clock time in milliseconds. */
   readonly timeOfDay?: () => number;
   /** Lets the simulator speed up the time of leases. Default: `clock`. */
   readonly leaseTime?: Clock;
-  /** See WatchHub. */
+  /** The size of the slices in which WatchHub delivers changes. */
   readonly watchSliceBytes?: number;
   readonly queue: TurnQueue;
   readonly finished?: StreamSteps;
@@ -97,7 +97,7 @@ export class EtcdServices {
     node.observe({ afterTurn: () => quotaUsage.step() && node.wake(), halted: () => quotaUsage.stop() });
     routing.forwardHandler.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
     const hashes = new CompactionHashes(machine, queue);
-    // A restart can apply many compactions again.
+    // Compute no hashes during log replay after a restart, which can repeat many compactions.
     machine.onCompacting = (revision, isOfClient) =>
       hashes.compacting(revision, isOfClient && node.hasResumed);
     node.observe({ halted: () => hashes.stop() });

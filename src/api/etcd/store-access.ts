@@ -1,6 +1,6 @@
 /**
- * Serves reads and writes of clients at every member. A call waits for a leader as long as etcd lets it wait, and the member that
- * holds it builds the answer.
+ * Serves clients' reads and writes at any member. A call waits for a leader as long as it would in etcd. The member
+ * that received the call builds the response.
  */
 import { unreachable } from "../../base/assert.ts";
 import type { Caller as Origin, RequiredPermissions, Rights } from "../../auth/rights.ts";
@@ -40,9 +40,9 @@ import { givenIdsOf } from "./given-ids.ts";
 
 const MAX_WAIT_MS = 7000;
 
-/** What these methods need of a client's call. */
+/** The parts of a client's call that StoreAccess uses. */
 export interface Caller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
-  /** The author of the client for which the server writes by itself. */
+  /** The author to record when the server writes on a client's behalf. */
   readonly author?: string;
 }
 
@@ -86,7 +86,7 @@ export class StoreAccess {
     return this.whenReady(call, this.#rights.needsOfKeys(keys), handle);
   }
 
-  /** As `ready`, and then resolves to what `read` returns. It takes one promise, and `await` would take several. */
+  /** Waits like `ready`, then resolves to the result of `read`. Uses `then` because `await` would allocate more promises. */
   whenReady<R>(
     call: Caller,
     needs: RequiredPermissions,
@@ -119,7 +119,7 @@ export class StoreAccess {
     this.#rights.check(call, needs);
   }
 
-  /** Resolves when this server has every state that it has served before its start. Rejects with GrpcError. */
+  /** Resolves when this member has caught up with any state that it served before its restart. Rejects with GrpcError. */
   resumed(call: Caller): Promise<void> {
     return untilResumed(this.#node, this.#clock, call);
   }
@@ -144,7 +144,8 @@ export class StoreAccess {
         isAllowed: () => this.#rights.allows(call, needs),
         caller: call,
       };
-      // What the caller needs may depend on the keys of a lease. An urgent question goes by those that this member knows.
+      // Catch up first, because the required permissions may depend on a lease's keys. An urgent request tries local
+      // state first.
       for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.ready(call, needs);
         const named = isChange ? { ...asker, author: this.#rights.authorOf(call) } : asker;
@@ -175,7 +176,10 @@ export class StoreAccess {
     );
   }
 
-  /** Like `write`, but `respond` encodes the answer. It can read `long` in its turn, or under a pin. May throw GrpcError, too. */
+  /**
+   * Writes like `write`, but `respond` encodes the response. It must read `long` synchronously or under a pin. May
+   * throw GrpcError.
+   */
   apply<R>(
     call: Caller,
     content: CommandContent,
@@ -203,7 +207,7 @@ export class StoreAccess {
     return this.#route({ call, command, needs, needsLeadership, user: "", use: (outcome) => outcome });
   }
 
-  /** A client's session can be gone, and with it the knowledge that its calls were forgotten. */
+  /** Routes a client's retry, unless its deduplication record may have been evicted: the write could then apply twice. */
   #repeat<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
     return this.whenReady(write.call, write.needs, () => {
       if (this.#machine.mayHaveForgotten(routed, sinceRevision)) throw ANSWER_LOST;
@@ -228,7 +232,7 @@ export class StoreAccess {
       : this.#attempt(write, deadlineMs);
   }
 
-  /** This member may not know yet that a right was granted, who its caller is, which keys a lease has, or the cluster version. */
+  /** Catches up before the attempt, because this member's permissions, users, lease keys or cluster version may be stale. */
   #attemptWhenReady<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.whenReady(write.call, write.needs, () => {
       if (!ownsIds(write, this.#rights.userOf(write.call), this.#rights))
@@ -247,7 +251,8 @@ export class StoreAccess {
   }
 
   async #writeIfRoom<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
-    // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
+    // Catch up and authorise first: the space check needs current keys and compactions, and its error reveals whether a
+    // key exists.
     await this.ready(write.call, write.needs);
     const refusal = await capacity.refusalOf(write.command);
     if (refusal === null) return this.#write(write);
@@ -262,7 +267,7 @@ export class StoreAccess {
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
-  /** Also notes that the call begins to wait for consensus. */
+  /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
   #deadlineOf(call: Caller): number {
     const nowMs = this.#clock.nowMs();
     call.record.waitBeganMs ||= nowMs;
@@ -280,12 +285,12 @@ interface ClientWrite<R> {
   readonly command: Command;
   readonly needs: RequiredPermissions;
   readonly needsLeadership: boolean;
-  /** See GivenIds. */
+  /** The only user who may use the write's retry ids, or "" for any user. */
   readonly user: ByteString;
   readonly use: UseOutcome<R>;
 }
 
-/** A write under the name that its caller has now. */
+/** One attempt at a write, bound to the user that the caller is authenticated as when it starts. */
 class Attempt<R> implements Writer {
   readonly author: string;
   readonly caller: Caller;

@@ -7,15 +7,15 @@ import { memoryConnection } from "../../net/grpc/memory-socket.ts";
 import type { TurnClock } from "../../net/grpc/server/turn-queue.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 
-/** What the server may send of an answer before its client has taken the earlier parts. */
+/** The flow-control window: how many unread response bytes the server may send. */
 const WINDOW_BYTES = 256 * 1024;
 
-/** HTTP connections stay open for minutes, and must not keep the buffers of a client that long. */
+/** An unused gRPC client is closed after this time, so that an idle HTTP connection does not hold its buffers for minutes. */
 const IDLE_MS = 1000;
 
 interface Spare {
   readonly client: GrpcClient;
-  /** Stops waiting to close the client. */
+  /** Removes the client from the pool without closing it, and cancels its idle timer. */
   readonly forget: () => void;
 }
 
@@ -23,7 +23,7 @@ const spares = new WeakMap<ByteStream, Spare>();
 
 export interface TakenClient {
   readonly client: GrpcClient;
-  /** Only the first call counts. `isReusable`: the call has ended by itself. */
+  /** Returns the client to the pool if `isReusable` (its call ran to the end), else closes it. Later calls do nothing. */
   readonly release: (isReusable: boolean) => void;
 }
 

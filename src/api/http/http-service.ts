@@ -1,4 +1,4 @@
-/** What every port answers over HTTP, as etcd does: to load balancers, Kubernetes and Prometheus. */
+/** The HTTP endpoints that every port serves, as in etcd: health probes, metrics, the version and the JSON gateway. */
 import type { HttpHandler } from "../../net/grpc/http1/http1.ts";
 import { droppedLogLines } from "../../base/observability/logger.ts";
 import {
@@ -27,7 +27,7 @@ export interface HttpServiceOptions extends HealthSource {
   /** Whether the port serves only clients with TLS. Default: no. */
   readonly isEncrypted?: boolean;
   readonly sites?: Sites;
-  /** Besides those that every process has. */
+  /** Returns the metrics to export in addition to the common process metrics. */
   readonly metrics: () => readonly Metric[];
   /** Serves a connection with gRPC. */
   readonly serve: (connection: ByteStream) => void;
@@ -45,7 +45,7 @@ export function httpService(options: HttpServiceOptions): HttpHandler {
     if (isMisdirected(request, sites, isEncrypted)) return plainText(MISDIRECTED, 421);
     const refusal = otherSiteRefusal(request, hosts, isEncrypted, sites);
     if (refusal !== null) return failure(new GrpcError(STATUS.permissionDenied, refusal));
-    // Browsers ask so before they send a request to another origin.
+    // OPTIONS is a browser's CORS preflight request.
     const response = request.method === "OPTIONS" ? new Response(null) : await route(request);
     for (const [name, value] of corsHeaders(request, sites)) response.headers.append(name, value);
     return response;
@@ -80,7 +80,7 @@ function router(options: HttpServiceOptions): HttpHandler {
     const [path = "", query] = target.split("?", 2);
     const isRead = method === "GET" || method === "HEAD";
     const answer = answers.get(path);
-    // A thousand requests for /metrics in one turn stopped a leader for 3 s.
+    // Give each costly request its own turn. A thousand /metrics requests in one turn would block a leader for 3 s.
     if (answer === undefined || path === "/metrics") await ownTurn();
     if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)

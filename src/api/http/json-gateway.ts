@@ -23,14 +23,14 @@ import { encodeJson } from "./json-request.ts";
 import { JsonResponses } from "./json-response.ts";
 import { takeClient } from "./gateway-clients.ts";
 
-/** "package.Service/Method" by the path of a request. */
+/** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const NAMES: ReadonlyMap<string, string> = new Map(
   [...METHODS].flatMap(([path, { json = [] }]) =>
     json.map((each) => [`/v3/${each}`, path.slice(1)] as const),
   ),
 );
 
-/** https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
+/** Maps gRPC statuses to HTTP statuses, as in https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
 const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.cancelled, 499],
   [STATUS.invalidArgument, 400],
@@ -56,10 +56,13 @@ const CHUNK_BYTES = 32 * 1024;
 /** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
 const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
 
-/** JSON is decoded and encoded here. Sixteen large requests that arrived together would otherwise delay heartbeats until an election. */
+/**
+ * Spreads JSON decoding and encoding over turns. Sixteen large requests at once could otherwise delay heartbeats and
+ * cause an election.
+ */
 const queue = new TurnQueue();
 
-/** The beginning of an answer waits here for its turn. So only 64 of those that may be large are begun at a time. */
+/** The memory reserved while the start of a possibly large response waits to be encoded. It allows 64 such calls at a time. */
 const EXPECTED_BYTES = 1024 * 1024;
 const answers = new MemorySemaphore({
   totalBytes: 64 * EXPECTED_BYTES,
@@ -68,7 +71,7 @@ const answers = new MemorySemaphore({
 });
 const shares = new WeakMap<ByteStream, Share>();
 
-/** By "package.Service/Method". */
+/** Cached protobuf method definitions, keyed by "package.Service/Method". */
 const definitions = new Map<string, protobuf.Method>();
 
 const NO_WEBSOCKETS = new GrpcError(
@@ -96,7 +99,7 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
   };
 }
 
-/** Resolves when the answer to a request may be fetched. */
+/** Resolves when memory for the request's response has been reserved. */
 async function roomFor({ connection }: HttpRequest): Promise<Claim> {
   const share = shares.get(connection) ?? new Share(answers);
   shares.set(connection, share);
@@ -135,7 +138,8 @@ async function call(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
-  // Other calls are still answered when an HTTP/1 client closes its sending side: `nc` does that after its request.
+  // Only an endless call is cancelled when an HTTP/1 client half-closes, because `nc` does that right after its
+  // request.
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
@@ -143,7 +147,7 @@ async function call(
   try {
     first = await body.begin();
   } catch (error) {
-    // An error before the first piece has a status of its own.
+    // No chunk has been sent yet, so the error can still set the HTTP status.
     if (isStream && error instanceof GrpcError) return failure(error, errorLine(error));
     throw error;
   }
@@ -168,7 +172,7 @@ function checkWaiting({ exchange }: HttpRequest): void {
   if (exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
 }
 
-/** One response, or those of a stream, one on each line. */
+/** The HTTP body of a call: one JSON response, or one line per response of a stream. */
 class Body {
   readonly cancel: () => void;
   readonly #responses: JsonResponses;
@@ -177,7 +181,7 @@ class Body {
   #first: Buffer | null = null;
   /** Whether the client has got the beginning of a response, and not its end. */
   #isCut = false;
-  /** A loss of data that the client was told of within a response. The transfer must still fail, because its status is 200. */
+  /** A DATA_LOSS error already written into the body. The transfer must then be aborted, because status 200 has been sent. */
   #loss: GrpcError | null = null;
 
   constructor(
@@ -192,7 +196,7 @@ class Body {
     this.cancel = cancel;
   }
 
-  /** Resolves to the first piece. Rejects with GrpcError. */
+  /** Resolves to the first chunk. Rejects with GrpcError. */
   async begin(): Promise<Buffer | null> {
     return (this.#first = await this.#next());
   }
@@ -243,7 +247,7 @@ class Body {
     this.#isCut = responses.isWithinMessage;
     if (this.#isStream && !wasCut) parts.unshift('{"result":');
     if (this.#isStream && !this.#isCut) parts.push("}\n");
-    // A string of all parts would be one more copy.
+    // Write the parts straight into the buffer, because joining them first would copy them twice.
     const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
     parts.reduce((at, part) => at + bytes.write(part, at), 0);
     return bytes;

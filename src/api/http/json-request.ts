@@ -18,9 +18,9 @@ const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
   uint64: [0n, 2n ** 64n - 1n],
 };
 
-/** Of 2^64. */
+/** The number of decimal digits in 2^64. */
 const MAX_DIGITS = 20;
-/** Leaves room for zeros and an exponent, and bounds the work. */
+/** The longest accepted number. It allows for extra zeros and an exponent, and bounds the parsing work. */
 const MAX_NUMBER_LENGTH = 100;
 const NUMBER = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
@@ -40,7 +40,7 @@ export function encodeJson(type: protobuf.Type, body: Buffer): readonly Buffer[]
   });
 }
 
-/** `path` names the value in errors: "success[0].request_put". They never quote it: it may be a password. */
+/** Encodes one message. Errors name a value by `path` ("success[0].request_put") and never quote it, as it may be a password. */
 function writeMessage(type: protobuf.Type, json: Json, path: string): void {
   if (json.kind !== "object") throw invalid(`${path || "the request"} must be an object`);
   const seen = new Set<protobuf.Field>();
@@ -108,7 +108,7 @@ function writeValue(field: protobuf.Field, json: Json, path: string): void {
 }
 
 function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): void {
-  // An optional field is part of a oneof, too.
+  // Omit a zero unless its presence matters: in a list, a oneof or an optional field (which is a synthetic oneof).
   if (value === 0n && !repeated && partOf === null) return;
   writer.bigInteger(value);
   writer.integer(integerTag(id));

@@ -20,18 +20,18 @@ const RAFT_FORM: protobuf.IConversionOptions = {
   defaults: true,
 };
 
-/** How much is encoded at once. A multiple of 3, so that pieces of base64 can be joined. */
+/** The bytes converted per step. It is a multiple of 3, so that base64 chunks can be concatenated. */
 const STEP_BYTES = 48 * 1024;
 
-/** A tag, and an integer or a length. */
+/** The maximum size of a field's tag plus its varint value or length. */
 const MAX_FIELD_START_BYTES = 15;
 const WITH_LENGTH = 2;
 
 export interface JsonResponsesParts {
   readonly open: (handler: ResponseHandler) => ClientCall;
-  /** Counts the bytes that wait here; negative when they have left. */
+  /** Accounts for buffered bytes. A negative count releases them. */
   readonly hold: (bytes: number) => void;
-  /** Called when the call begins to wait for a rate. */
+  /** Called when a rate limit starts to delay the call. */
   readonly onDelayed?: () => void;
   /** Runs `work` when there is time for it. */
   readonly inTurn: <R>(work: () => R) => Promise<R>;
@@ -39,7 +39,7 @@ export interface JsonResponsesParts {
 
 export class JsonResponses implements ResponseHandler {
   readonly call: ClientCall;
-  /** Whether the last piece was not the end of its response. */
+  /** Whether the last JSON chunk ended in the middle of a response. */
   isWithinMessage = false;
   readonly #form: JsonForm;
   readonly #parts: JsonResponsesParts;
@@ -56,7 +56,7 @@ export class JsonResponses implements ResponseHandler {
     this.call = parts.open(this);
   }
 
-  /** Resolves to the next piece of JSON; null after the last response. Rejects with GrpcError. */
+  /** Resolves to the next chunk of JSON; null after the last response. Rejects with GrpcError. */
   async next(): Promise<string | null> {
     const { done, value } = await this.#pieces.next();
     return done === true ? null : value;
@@ -85,7 +85,7 @@ export class JsonResponses implements ResponseHandler {
   async *#responses(type: protobuf.Type): AsyncGenerator<string, void> {
     while (await this.#has(1)) {
       const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
-      // With default values, each part would have all fields.
+      // The "raft" form is never converted in parts: it includes default values, so each part would repeat every field.
       if (byteLength <= STEP_BYTES || this.#form === "raft") {
         const bytes = await this.#take(byteLength);
         yield await this.#encode(bytes, () =>
@@ -103,7 +103,7 @@ export class JsonResponses implements ResponseHandler {
     }
   }
 
-  /** Yields what stands between the braces of a message. */
+  /** Yields the JSON members of a message, without the enclosing braces. */
   async *#fields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
     const names = new Names();
     for (let rest = byteLength; rest > 0;) {
@@ -129,7 +129,7 @@ export class JsonResponses implements ResponseHandler {
   async *#base64(byteLength: number): AsyncGenerator<string, void> {
     for (let rest = byteLength; rest > 0;) {
       await this.#has(1);
-      // What has arrived in one part needs no copy.
+      // Stay within the first buffered chunk, to avoid a copy.
       const partBytes = Math.max(3, this.#arrived[0]?.length ?? 0);
       const bytes = await this.#take(Math.min(rest, STEP_BYTES, partBytes - (partBytes % 3)));
       rest -= bytes.length;
@@ -142,7 +142,7 @@ export class JsonResponses implements ResponseHandler {
     return this.#parts.inTurn(work).finally(() => this.#parts.hold(-length));
   }
 
-  /** Resolves to false if the call has succeeded with fewer bytes. Rejects if it has failed. */
+  /** Waits until `byteLength` bytes are buffered. Resolves to false if the call succeeds first, and rejects if it fails. */
   async #has(byteLength: number): Promise<boolean> {
     while (this.#arrivedBytes < byteLength) {
       if (this.#end?.error) throw this.#end.error;
@@ -158,7 +158,7 @@ export class JsonResponses implements ResponseHandler {
       throw new GrpcError(STATUS.internal, "the answer ended within a message");
     const [first] = this.#arrived;
     if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
-    // Only what is wanted is copied.
+    // Copy only the requested bytes, not everything that is buffered.
     const joined = Buffer.concat(this.#arrived, byteLength);
     this.#drop(byteLength);
     this.#arrived.unshift(joined);
@@ -187,7 +187,7 @@ class Names {
   #last: string | null = null;
   #isList = false;
 
-  /** Returns what stands before the next value, or the next elements of a list. */
+  /** Returns the punctuation and field name that precede the next value or list elements. */
   before(name: string, isList: boolean): string {
     if (isList && name === this.#last) return ",";
     const text = `${this.end()}${this.#last === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
@@ -201,7 +201,7 @@ class Names {
   }
 }
 
-/** Protobufjs would take several times as long, mostly for base64 and for integers of 64 bits. */
+/** Converts a message to JSON. protobufjs would be several times slower, mostly for base64 and 64-bit integers. */
 function objectText(type: protobuf.Type, cursor: MessageCursor): string {
   const values = valueTexts(type, cursor);
   const labels = labelsOf.getOrInsertComputed(type, newLabels);
@@ -215,7 +215,7 @@ function objectText(type: protobuf.Type, cursor: MessageCursor): string {
   return text === "" ? "{}" : `${text}}`;
 }
 
-/** What stands around the value of a field. Joining the parts for each key of a list would take half of its time. */
+/** The precomputed JSON text around a field's value. Building it for every key would double the time to encode a list. */
 interface Label {
   readonly first: string;
   readonly later: string;
@@ -236,7 +236,7 @@ function newLabels({ fieldsArray }: protobuf.Type): readonly Label[] {
   return labels;
 }
 
-/** As `objectText`, for a part of an object. */
+/** Converts some of a message's fields to JSON, without the enclosing braces. */
 function membersText(type: protobuf.Type, cursor: MessageCursor, names: Names): string {
   let text = "";
   for (const [id, value] of valueTexts(type, cursor).entries()) {
@@ -285,7 +285,7 @@ function fieldAt(
 ): { readonly tag: number; readonly start: number; readonly end: number } {
   const cursor = new MessageCursor(bytes, at);
   const tag = cursor.integer();
-  // The responses of etcd have only integers besides.
+  // Either a length or the value itself: etcd's responses have only length-delimited and varint fields.
   const value = cursor.integer();
   return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === WITH_LENGTH ? value : 0) };
 }

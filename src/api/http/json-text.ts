@@ -71,7 +71,7 @@ class Parser {
     const text = this.#text;
     let end = text.indexOf('"', this.#at + 1);
     if (text[end - 1] === "\\") {
-      // That quote may be escaped.
+      // The quote found may be escaped, so rescan the string while skipping escapes.
       end = this.#at + 1;
       while (end < text.length && text[end] !== '"') end += text[end] === "\\" ? 2 : 1;
     }

@@ -11,11 +11,14 @@ import type { StandbyState } from "../../net/wire/wire.ts";
 import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
 
-/** A read is repeated for so long, so that a change of leaders fails no probe. */
+/** How long a probe retries its read, so that a leader change does not fail the probe. */
 const READ_MS = 5000;
 const RETRY_MS = 50;
 
-/** The machines of a former source go away, and each look at a silent address delays `raftkv check`. */
+/**
+ * How long a takeover stays in the health report. The former source's machines disappear, and polling them slows
+ * `raftkv check`.
+ */
 const TAKEN_OVER_MS = 7 * 24 * 3_600_000;
 
 const TIMED_OUT = "etcdserver: request timed out";
@@ -82,7 +85,7 @@ export function memberHealth(node: Node, health: () => ServerHealth, clock: Cloc
     isBehind: () => !node.hasResumed,
     isLearner() {
       const { id, configuration } = node.status();
-      // A server that waits to be added has no vote either.
+      // A server that has not been added yet counts as a learner, because it has no vote.
       return !configuration.some((member) => member.id === id && member.voter);
     },
   };

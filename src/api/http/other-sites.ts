@@ -19,7 +19,7 @@ export const NO_SITES: Sites = { origins: [], hosts: [] };
 
 type Request = Pick<HttpRequest, "header">;
 
-/** No website can point these at another machine. */
+/** Host names that DNS rebinding cannot redirect: localhost and IP addresses. */
 const FIXED_HOST = /^(?:localhost|[\d.]*|\[[\da-f:.]+\])$/;
 
 /** Returns why a request may be from another website; null if it is not. The port listens on `hosts`. */
@@ -30,14 +30,16 @@ export function otherSiteRefusal(
   sites = NO_SITES,
 ): string | null {
   const [origin, host] = [header("origin"), header("host") ?? ""];
-  // An attacker on the network can forge any page without TLS, and the browser would add its client certificate.
+  // A TLS port accepts only https origins: an attacker could forge an http page, and the browser would add its client
+  // certificate.
   const scheme = isEncrypted ? /^https:\/\// : /^https?:\/\//;
   if (origin !== null && isListed(origin, sites.origins)) return null;
   if (origin !== null && origin.replace(scheme, "") !== host) return "this website may not call RaftKV";
   const name = nameOf(host);
   if (isEncrypted || FIXED_HOST.test(name) || hosts.includes(name) || isListed(name, sites.hosts))
     return null;
-  // On a network, Prometheus and other programs use names that this process cannot know.
+  // Allow non-browser requests on a non-loopback port: Prometheus and other programs use names that this process cannot
+  // know.
   if (origin === null && !hosts.every(isLoopback)) return null;
   return "this host name may belong to another website: use localhost, an IP address or TLS, or start the member with raftkv etcd --host-whitelist NAME";
 }
@@ -63,7 +65,7 @@ function nameOf(host: string): string {
   return host.replace(/:\d+$/, "").toLowerCase();
 }
 
-/** An address of IPv6 is listed without brackets. */
+/** Returns whether the list has the name or "*", ignoring case. IPv6 addresses are listed without brackets. */
 function isListed(name: string, list: readonly string[]): boolean {
   const forms = new Set(["*", name.toLowerCase(), name.replace(/^\[(.*)\]$/, "$1")]);
   return list.some((each) => forms.has(each.toLowerCase()));

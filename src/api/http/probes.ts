@@ -2,9 +2,9 @@
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
 import { turnsClientsAway, type Problem, type ProblemKind } from "../../health/problems.ts";
 
-/** What a process knows of its health. What is missing does not apply to it. */
+/** The inputs to a process's health probes. An omitted check does not apply to that process. */
 export interface HealthSource {
-  /** Returns those that the clients of this process meet. With `isUrgent`, it may leave out what it cannot learn at once. */
+  /** Returns the problems that affect this process's clients. With `isUrgent`, it may skip those that take time to detect. */
   readonly problems: (isUrgent: boolean) => readonly Problem[] | Promise<readonly Problem[]>;
   /** Resolves to why a linearizable read has failed; null if it has not. */
   readonly read?: () => Promise<string | null>;
@@ -60,17 +60,17 @@ const WRITE = "write";
 interface CheckCounts {
   readonly type: string;
   readonly name: string;
-  /** null: the check has not run. */
+  /** The check's last result, or null if it has not run. */
   isOk: boolean | null;
   success: number;
   error: number;
 }
 
-/** Of all ports of the process. */
+/** Probe counters, shared by all ports of the process. */
 const healthCounts = { success: 0, failures: 0 };
 const checkCounts = new Map<string, CheckCounts>();
 
-/** Returns the answers by their paths. */
+/** Returns the probe handlers, keyed by HTTP path. */
 export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
   const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, Check>> = {
@@ -131,14 +131,14 @@ async function health(source: HealthSource, query: URLSearchParams): Promise<Res
   return Response.json({ health: String(reason === ""), reason }, { status: reason === "" ? 200 : 503 });
 }
 
-/** Resolves to "" if there is none. */
+/** Resolves to the reason why /health fails, or to "" if the process is healthy. */
 async function illness(source: HealthSource, query: URLSearchParams): Promise<string> {
   const isSerializable = query.get("serializable") === "true";
   const kinds = await kindsOf(source, isSerializable);
   const included = ALARMS.filter(([, name]) => !query.getAll("exclude").includes(name));
   const alarm = firstOf(included, kinds);
   if (alarm !== null) return `ALARM ${alarm}`;
-  // The process only has to answer.
+  // A serializable probe needs no leader: it passes if the process responds and has no alarm.
   if (isSerializable) return "";
   if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_OPEN}`;
   const stall = firstOf(STALLS, kinds);

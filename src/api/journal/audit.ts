@@ -17,7 +17,7 @@ type Subject =
   | { readonly kind: ConfigurationChange["kind"]; readonly id: MemberId; readonly term: Term }
   | { readonly kind: "transfer"; readonly id?: never; readonly term?: never };
 
-/** Every `author` has the form of engine/kv/history/author.ts. */
+/** Attributes journal events to the clients that caused them. engine/kv/history/author.ts defines the format of `author`. */
 export class Audit {
   readonly #journal: Journal;
   readonly #clock: Clock;
@@ -43,7 +43,7 @@ export class Audit {
     return outcome;
   }
 
-  /** Returns null if no client of this member has asked for it, or if several have. */
+  /** Returns the author of a change, or null unless exactly one client of this member requested it. */
   authorOf({ kind, id, term }: Subject): Author | null {
     const requests = this.#requests
       .values()
@@ -52,7 +52,7 @@ export class Audit {
     return author === "" || other !== undefined ? null : authorFields(author);
   }
 
-  /** `what` is the download, such as "a snapshot". */
+  /** Records a download. `what` describes it, such as "a snapshot". */
   downloads(what: string, author: ByteString): void {
     this.#journal.record({
       kind: "snapshotDownloaded",
@@ -61,7 +61,7 @@ export class Audit {
     });
   }
 
-  /** `author` has a user only if that exists, because people type passwords in place of names. */
+  /** Records a failed login. `author` names only an existing user, because people type passwords in place of names. */
   loginFailed(author: ByteString): void {
     const fields = authorFields(author);
     const text = `refused a login: ${fields.user === "" ? "unknown user" : "wrong password"}`;

@@ -2,7 +2,7 @@
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
 
-/** Some 3,000 events. */
+/** The size limit of the list: about 3,000 events. */
 export const MAX_LIST_BYTES = 512 * 1024;
 
 export const BLANK_EVENT: JournalEvent = {
@@ -26,7 +26,7 @@ interface Group {
 }
 
 export class EventList {
-  /** By id, in the order of their arrival. */
+  /** The events by id, in order of arrival. */
   readonly #events = new Map<string, JournalEvent>();
   readonly #groups = new Map<string, Group>();
   #bytes = 0;

@@ -30,16 +30,16 @@ const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
 };
 const MAX_TIMELINE_EVENTS = 150;
 const MAX_STATUS_EVENTS = 50;
-/** A status waits as long for a member. */
+/** The per-member timeout for a timeline. It equals the timeout of a status request. */
 const TIMELINE_TIMEOUT_MS = 500;
 
-/** The member that serves the call. */
+/** The journal and identity of the member that serves the call. */
 export interface OwnJournal {
   readonly identity: Pick<Identity, "clusterId" | "serverId">;
   readonly journal: Pick<Journal, "events" | "fault">;
   readonly timeOfDay: () => number;
   readonly isRoot: (call: CallContext) => boolean;
-  /** Of all members. */
+  /** Returns the ids and names of all members. */
   readonly names: () => readonly { readonly id: MemberId; readonly name: string }[];
 }
 
@@ -100,7 +100,7 @@ function merged(answers: readonly MemberAnswer<EventsReply>[], nowMs: number): E
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const names = replies.flatMap(({ members }) => members);
   const events = mergeJournals(replies.map((reply) => reply.events));
-  // A member that is behind may not know that the caller is no longer root.
+  // Redact everything if any member did: a lagging member may not know that the caller is no longer root.
   const isRedacted = replies.some((reply) => reply.isRedacted);
   const members = answers.map(({ id, reply, error }) => ({
     id,
@@ -137,7 +137,7 @@ export function statusEvents(
     else down.delete(id);
     return [{ timeMs, kind, id, term: kind === "elected" ? term : 0 }];
   });
-  // No journal has the outage of the last member that ran, or one that has just begun.
+  // Add outages that no journal has recorded: those that have just begun, and that of the last running member.
   for (const [id, timeMs] of silentSince)
     if (!down.has(id)) found.push({ timeMs, kind: "unreachable", id, term: 0 });
   return found.toSorted((a, b) => a.timeMs - b.timeMs).slice(-MAX_STATUS_EVENTS);

@@ -1,6 +1,6 @@
 /**
  * A member's journal: its own events, and those that other members have shared. So an event can be read while its member is down, and
- * survives a full or lost disk. Nothing decides by the journal, and nothing waits for it.
+ * survives a full or lost disk. No decision depends on the journal, and nothing waits for it.
  */
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
@@ -13,7 +13,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 export const MAX_JOURNAL_BYTES = 2 * MAX_LIST_BYTES;
 const MAX_TEXT_LENGTH = 1000;
-/** A summary ends after so long a pause, or after MAX_SUMMARY_MS. */
+/** Repeats of an event are counted in one summary until they pause for this long, or until MAX_SUMMARY_MS has passed. */
 const SUMMARY_PAUSE_MS = 300_000;
 const MAX_SUMMARY_MS = 3_600_000;
 const MAX_SUMMARIES = 1000;
@@ -23,7 +23,7 @@ const SAVE_SUMMARIES_MS = 10_000;
 export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
   readonly kind: EventKind;
   readonly text: string;
-  /** Default: this member. null: the cluster. */
+  /** The member that the event concerns (default: this member), or null for the whole cluster. */
   readonly member?: MemberId | null;
   /** When it happened, by `Clock.nowMs`. Default: now. */
   readonly atMs?: number;
@@ -79,7 +79,7 @@ export class Journal {
     for (const event of this.#list.all()) this.#file.append(encodeEvent(event));
   }
 
-  /** In the order of their arrival. */
+  /** All retained events, in order of arrival. */
   get events(): readonly JournalEvent[] {
     return this.#list.all();
   }
@@ -96,7 +96,7 @@ export class Journal {
     return event;
   }
 
-  /** Only keeps an event. */
+  /** Stores an event without logging it or sending it to other members. */
   keep({ member = this.#parts.id, atMs, ...given }: NewEvent): JournalEvent {
     const { processId, clock, timeOfDay } = this.#parts;
     const agoMs = atMs === undefined ? 0 : clock.nowMs() - atMs;
@@ -120,7 +120,7 @@ export class Journal {
     this.#parts.log.info(member === undefined ? text : `member ${member} ${text}`, fields);
   }
 
-  /** Keeps an event, unless the journal knows as much of it already. */
+  /** Stores an event, unless the journal already has a copy that is at least as complete. */
   receive(event: JournalEvent): void {
     const known = this.#list.get(event.id);
     if (known !== undefined && !knowsMore(event, known)) return;
@@ -159,7 +159,10 @@ export class Journal {
   }
 }
 
-/** Compares two copies of an event. Only the member that has served a change of members knows its author. */
+/**
+ * Returns whether `copy` has more repeats than `other`, or adds the author, which only the member that served the
+ * change knows.
+ */
 export function knowsMore(copy: JournalEvent, other: JournalEvent): boolean {
   return copy.repeats > other.repeats || (copy.address !== "" && other.address === "");
 }

@@ -1,6 +1,9 @@
 /**
- * Merges journals into one account that has each incident once. Members see an incident from different sides: the others notice when a
- * member goes silent, and only that member knows, often much later, whether it crashed or was cut off.
+ * Merges the members' journals into one timeline that lists each incident once. Peers notice when a member stops
+ * responding, but only that member knows, often much later, whether it crashed or was partitioned.
+ *
+ * Example: member 1 records "2 is unreachable" at 10:00. Member 2 restarts at 10:05 and records "crashed". The result
+ * is one crash of member 2 at 10:00.
  */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { electionText, type ElectionCause } from "./event-texts.ts";
@@ -9,7 +12,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Two members' reports that are further apart concern different incidents. */
 const SAME_INCIDENT_MS = 5000;
-/** Above the time that an answer may take. */
+/** The clock difference that is tolerated between members. It exceeds the timeout for a member's reply. */
 export const CLOCK_TOLERANCE_MS = 2000;
 
 const PARTITION = {
@@ -18,13 +21,13 @@ const PARTITION = {
   text: "was cut off by a network partition: it ran, but had no contact with the leader",
 } as const;
 
-/** By how another member noticed the outage. Only a closed port shows when a process has ended. */
+/** Descriptions of a crash, keyed by how a peer noticed the outage. Only a closed port shows when the process ended. */
 const CRASH_TEXTS: Readonly<Record<string, string>> = {
   gone: "crashed",
   absent: "was missing at an election, and crashed at an unknown time",
 };
 
-/** A later event may complete it. */
+/** A mutable copy of an event, to which later events can add details. */
 type Incident = { -readonly [Field in keyof JournalEvent]: JournalEvent[Field] };
 
 /** Returns the oldest event first. */
@@ -46,7 +49,7 @@ function incidentsOf(sorted: readonly JournalEvent[]): readonly Incident[] {
   return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) => outages.isNew(event));
 }
 
-/** A member without a leader misses the others also if it is cut off itself. Their journals then show that they ran. */
+/** Returns whether to trust a leaderless member's report that a peer is down. The reporter may have been partitioned itself. */
 function isCredible({ seenDuring, member, timeMs }: JournalEvent, certain: readonly Incident[]): boolean {
   if (seenDuring === undefined) return true;
   const leaderless = certain.filter(
@@ -60,9 +63,9 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
 }
 
 /**
- * Release 0.4 does not record the crash that costs the majority. But every member that runs records that it has no leader. One that
- * has recorded nothing since then was down already, unless it was cut off and had no leader to lose. A member that wakes from a pause
- * without a leader may be the only one.
+ * Estimates the time of unnoticed crashes, because release 0.4 does not record the crash that loses the quorum. Every
+ * running member records the loss of the leader, so a member with no event since then was already down, unless it was
+ * partitioned before. A member that wakes leaderless from a pause does not indicate a cluster-wide outage.
  */
 function dateCrashes(events: readonly Incident[]): void {
   let outage: { readonly timeMs: number; readonly running: Set<MemberId | undefined> } | null = null;
@@ -89,13 +92,13 @@ function dateCrashes(events: readonly Incident[]): void {
 }
 
 class Outages {
-  /** What each member's present outage began with; null: the member is known to be back. */
+  /** The event that began each member's current outage, or null if the member is known to be back. */
   readonly #open = new Map<MemberId, Incident | null>();
 
-  /** Silences during which the member still had events. A crash did not cause them. */
+  /** Outages during which the member still recorded events, and which a crash therefore did not cause. */
   readonly #outlived = new Set<Incident>();
 
-  /** Returns false if an earlier event now tells what this one does. Call it in the order of time. */
+  /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
   isNew(event: Incident): boolean {
     const { member = -1, kind } = event;
     const open = this.#open.get(member);
@@ -120,7 +123,7 @@ class Outages {
         if (open && !(kind === "crashed" && this.#outlived.has(open)) && absorbs(open, event)) return false;
         this.#open.set(member, event);
         return true;
-      // These come from the log, also while the member is down.
+      // These events come from the Raft log, so they do not show that the member is running.
       case "moved":
       case "promoted":
       case "rejoined":
@@ -128,7 +131,8 @@ class Outages {
       case "alarmEnded":
         return true;
       default:
-        // After a closed port, the event is of the next start, which records the crash only when it serves.
+        // The port was closed, so this event comes from a restarted process, which records the crash only once it
+        // serves.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_MS)
           this.#outlived.add(open);
@@ -137,7 +141,7 @@ class Outages {
   }
 }
 
-/** Returns whether `later` belongs to the outage that `open` began, which then gets what `later` adds. */
+/** Returns whether `later` belongs to the outage that `open` began, and if so merges its details into `open`. */
 function absorbs(open: Incident, later: Incident): boolean {
   const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_MS;
   const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
@@ -150,7 +154,7 @@ function absorbs(open: Incident, later: Incident): boolean {
         text: CRASH_TEXTS[open.cause] ?? "stopped responding, and crashed then or later",
       });
     if (later.kind === "noLeader") return complete(PARTITION);
-    // The last contact was up to a heartbeat earlier.
+    // Allow a gap, because "unreachable" is dated at the last contact, up to a heartbeat before the member stopped.
     if (["stopped", "failed", "paused"].includes(later.kind) && later.timeMs - open.timeMs < 1000)
       return complete({ ...later, timeMs: open.timeMs });
   }
@@ -195,7 +199,7 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
   return events.filter((event) => !explained.has(event));
 }
 
-/** A new leader that was paused does not know for how long there was none. */
+/** Returns whether the new leader may have missed the start of the leaderless period, for example while it was paused. */
 function wasMissed(loss: JournalEvent, { timeMs, leaderlessMs = Infinity }: JournalEvent): boolean {
   const hasEnded = loss.kind === "crashed" || loss.kind === "failed" || loss.cause === "gone";
   return loss.kind === "noLeader" || (hasEnded && timeMs - leaderlessMs - loss.timeMs > CLOCK_TOLERANCE_MS);
@@ -204,7 +208,7 @@ function wasMissed(loss: JournalEvent, { timeMs, leaderlessMs = Infinity }: Jour
 function explains(loss: JournalEvent, election: JournalEvent): boolean {
   if (wasMissed(loss, election)) return true;
   const { timeMs, cause, leaderlessMs } = election;
-  // A leader may outlast a pause, and a transfer may fail.
+  // A pause or a transfer request counts only if the election's cause matches, because a leader can survive both.
   if (loss.kind === "paused" && (cause !== "silent" || loss.lastMs < timeMs)) return false;
   if (loss.cause === "requested" && cause !== "transfer") return false;
   if (leaderlessMs === undefined) return loss.kind !== "resigned";

@@ -17,7 +17,7 @@ const NEWLINE = 0x0a;
 export interface Records {
   /** JSON texts, in the order in which they were written. */
   readonly records: readonly string[];
-  /** A torn last line is no damage. */
+  /** Whether the file has corrupt records. A torn last line does not count. */
   readonly isDamaged: boolean;
 }
 
@@ -25,7 +25,7 @@ export interface RecordFileParts {
   readonly fs: FileSystem;
   readonly clock: Clock;
   readonly path: string;
-  /** Must be well above the size of `all`. A rewrite needs that size in addition. */
+  /** The file's size limit. It must be well above the size of `all()`, which a rewrite needs as extra disk space. */
   readonly maxBytes: number;
   /** Called once, before anything is written. A file that cannot be read is tried again, and is not replaced. */
   readonly onLoaded: (found: Records) => void;
@@ -37,9 +37,9 @@ export interface RecordFileParts {
 
 export class RecordFile {
   readonly #parts: RecordFileParts;
-  /** What the file has if it is intact; null until it is loaded. */
+  /** The expected size of the file, or null until it is loaded. */
   #bytes: number | null = null;
-  /** null: the file must be rewritten. */
+  /** The records waiting to be appended, or null if the whole file must be rewritten. */
   #unwritten: Buffer[] | null = [];
   #unwrittenBytes = 0;
   #saving: Promise<void> | null = null;
@@ -118,7 +118,7 @@ export class RecordFile {
   async #append(records: readonly Buffer[]): Promise<void> {
     const file = await this.#parts.fs.openAppend(this.#parts.path);
     try {
-      // The file is torn or damaged, or an operator has deleted it.
+      // An unexpected size means that the file is torn, damaged or deleted, so rewrite it.
       if (file.size !== this.#bytes) return void (this.#unwritten = null);
       await file.append(Buffer.concat(records));
       this.#bytes = file.size;
@@ -135,7 +135,7 @@ export class RecordFile {
     try {
       await replaceFile(fs, path, content);
     } catch (error) {
-      // The log needs the last free disk space.
+      // Remove the temporary file, because the Raft log needs any remaining disk space.
       await removeFile(fs, temporaryPath(path), "noData").catch(expectedError);
       throw error;
     }

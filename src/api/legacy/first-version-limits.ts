@@ -9,16 +9,16 @@ import { checkOverlap } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import { isRaised } from "../../net/requests/request-limits.ts";
 
-/** An old member does nothing else while it applies a transaction, so it could lose its leader. */
+/** Limits on a transaction's work. A 0.1 member blocks while it applies one, and could lose contact with its leader. */
 const FIRST_VERSION_COMPARED = 100_000;
 const FIRST_VERSION_SCANS = 32;
 
-/** An old member cannot decode a transaction beyond the default limits, nor receive every size. So those limits hold, too. */
+/** Returns whether the default request limits apply despite higher configured ones, because a 0.1 member cannot handle more. */
 export function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
   return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
 }
 
-/** An old leader would ignore the field `hashedPassword`. */
+/** Rejects `hashedPassword` at cluster version 1, because a 0.1 leader would ignore the field. */
 export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterInfo">): void {
   if (clusterInfo.version > FIRST_VERSION) return;
   throw new GrpcError(

@@ -63,19 +63,19 @@ export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Ro
 }
 
 class OldLeaderLink implements LeaderLink {
-  /** By the body of the question. */
+  /** The original caller of each leader request, keyed by the request's body. */
   readonly askers = new WeakMap<Buffer, Caller>();
   readonly #parts: RoutingParts;
   readonly #connect: Connect;
   readonly #ids: CallIds;
-  /** By their formatted ids. */
+  /** The in-flight writes, keyed by their formatted retry ids. */
   readonly #writes = new Map<string, NotedWrite>();
   #old: { readonly term: Term; readonly leader: OldCalls } | null = null;
 
   constructor(parts: RoutingParts, connect: Connect) {
     this.#parts = parts;
     this.#connect = connect;
-    // Routing numbers other writes with `routerId`. That is random, so the next number is as unique.
+    // Normal routing already uses `routerId`. It is random, so `routerId + 1` is just as unlikely to collide.
     this.#ids = new CallIds(parts.routerId + 1);
   }
 
@@ -118,7 +118,7 @@ class OldLeaderLink implements LeaderLink {
     this.#parts.link.close();
   }
 
-  /** Notes a leader that does not know the message. Routing sends the message again after a pause. */
+  /** Wraps `settle` to detect a 0.1 leader by its UNIMPLEMENTED reply. Routing then resends the message after a pause. */
   #noticing<R>(to: MemberId, settle: (reply: R | Silence) => void): (reply: R | Silence) => void {
     const { node } = this.#parts;
     if (node.clusterVersion > FIRST_VERSION) return settle;
@@ -145,11 +145,12 @@ class OldLeaderLink implements LeaderLink {
       return routed === null ? undefined : this.#writes.get(formatCallIds(routed));
     });
     const replies = await Promise.all(writes.map((write) => this.#send(old, write)));
-    // An old leader names no index. After a read, this member has applied what has committed, and answered those callers.
+    // A 0.1 leader returns no log index. A linearizable read makes this member apply the committed writes and answer
+    // their callers.
     if (replies.some((reply) => typeof reply !== "string")) await this.#parts.node.read();
     const open = replies.filter((_, at) => writes[at]?.isApplied !== true);
     if (open.length === 0) return { ...NO_REFUSAL, accepted: commands.length };
-    // One reply stands for all writes, so a doubt about one of them counts for all (C8).
+    // One reply covers the whole batch, so if any write's outcome is unknown, all are reported as unknown.
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 

@@ -27,7 +27,7 @@ export type OldReply = Buffer | GrpcError | Silence;
 /** Keeps the receiver from passing the call on again. */
 const PASSED = "raftkv-passed";
 
-/** Release 0.1 says "leader changed" of a write that may still commit (C7). */
+/** Statuses that leave a write's outcome unknown. Release 0.1 returns "leader changed" for a write that may still commit. */
 const DOUBTFUL: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
@@ -89,7 +89,7 @@ export class OldLeader {
     });
   }
 
-  /** Calls in flight still end. */
+  /** Closes the connections. In-flight calls still settle. */
   close(): void {
     this.#etcd.close();
     this.#native.close();

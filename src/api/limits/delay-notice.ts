@@ -1,11 +1,17 @@
-/** A member sends the headers of its answer when a call begins to wait for a rate. A frontend and the JSON gateway then free its room. */
+/**
+ * A member sends response headers early when a rate limit delays a call, so that a frontend or the JSON gateway can
+ * release the memory reserved for it.
+ */
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { valueOf } from "../../net/grpc/http2/request-head.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 const DELAYED = "raftkv-delayed";
 
-/** Metadata of a frontend that holds many delayed calls already. The member then refuses the excess of a flood. */
+/**
+ * Metadata from a frontend that already holds many rate-limited calls. The member then rejects excess calls instead of
+ * queuing them.
+ */
 export const CROWDED = "raftkv-crowded";
 
 export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {

@@ -120,7 +120,7 @@ async function listOfCluster(context: LimitContext): Promise<LimitList> {
   };
 }
 
-/** All members have the same keys, and each has its own calls. */
+/** Combines two members' usage. Rates add up, but quotas do not, because all members store the same keys. */
 function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): MeasureUse {
   if (measure !== sum.measure) return sum;
   const isAdded = !isQuota(measure) && used !== undefined;

@@ -26,7 +26,7 @@ interface Count {
 }
 
 interface LogThrottle {
-  /** The calls since the last line. */
+  /** The number of calls since the last log line. */
   calls: number;
   nextLogMs: number;
 }
@@ -43,7 +43,10 @@ export class LimitTally {
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #bySubject = new Map<string, Counts>();
-  /** By `kindOf`. Removed limits stay included, because Prometheus takes a falling counter for a restart. */
+  /**
+   * Totals per kind of limit (`kindOf`). They include removed limits, because Prometheus reads a falling counter as a
+   * restart.
+   */
   readonly #totals = new Map<string, number>();
 
   /** `limits` returns the limits that this member has applied. */
@@ -133,7 +136,7 @@ export class LimitTally {
 
   #countsOf(limit: Limit): Counts["byMeasure"] {
     const known = this.#bySubject.get(subjectId(limit));
-    // A snapshot replaces a limit by an equal one.
+    // Compare by value too, because installing a snapshot replaces each limit with an equal object.
     if (
       known !== undefined &&
       (known.limit === limit || JSON.stringify(known.limit) === JSON.stringify(limit))

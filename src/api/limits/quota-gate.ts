@@ -1,10 +1,13 @@
 /**
- * Decides at the leader which writes the quotas let into the log (Q1, Q2). Only the leader knows all writes in flight, so a quota
- * holds however many clients write at however many members.
+ * Enforces quotas at the leader, before writes enter the log. Only the leader knows all in-flight writes, so a quota
+ * holds however many clients and members write.
  *
- *   refused   the write would exceed a quota by the applied state
- *   later     it would only together with writes in flight, which may add less than they can. Its member sends it again
- *   admitted  otherwise. It is in flight until the leader has applied it
+ *   refused   the write would exceed a quota, judging by the applied state
+ *   later     it would exceed the quota only together with in-flight writes; the forwarding member retries it
+ *   admitted  otherwise; the write is in flight until the leader has applied it
+ *
+ * Example: the quota is 100 keys, 97 exist, and in-flight writes may add 2. A write of 1 new key is admitted, a write
+ * of 3 is retried later, and a write of 4 is refused.
  */
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -88,7 +91,7 @@ export class QuotaGate implements ProposalGate {
         verdict: this.#verdictOf(command, possible, limit, quota),
       })),
     );
-    // The state machine answers a repetition as it has answered the first attempt (C8).
+    // Always admit a retry of an applied write: the state machine only returns the first attempt's result.
     if (verdicts.every(({ verdict }) => verdict === "admitted") || machine.isRepetition(command)) return null;
     const exceeded = verdicts.filter(({ verdict }) => verdict === "refused");
     const enforced = exceeded.find(({ limit }) => !limit.isDryRun);
@@ -110,13 +113,15 @@ export class QuotaGate implements ProposalGate {
     // A new leader does not know the writes of earlier terms until it has applied them.
     if (node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
     const most = grossGrowth(store, limit.name, possible.puts)[quota];
-    // Writes in flight may have taken the room of a key that a running entry has deleted, and that the store still shows.
+    // A partly applied entry may have deleted a key that the store still shows, and in-flight writes may have taken its
+    // quota.
     const mayBeSpent = machine.isApplying && this.#reservedUnder(limit)[quota] > 0;
     if (most === 0 && !mayBeSpent) return this.#mayUndoCredit(possible, limit, quota) ? "later" : "admitted";
     const used = usage.of(limit.name, quota);
     if (used === null) return "later";
     const room = (limit[quota] ?? Infinity) - used;
-    // The use lacks the keys that a running entry has deleted, but the store still shows them. So each put counts as a new key.
+    // While an entry is partly applied, usage excludes its deleted keys but the store still shows them. So count each
+    // put as new.
     if (machine.isApplying)
       return wholeSize(limit.name, [possible, ...this.#inFlight])[quota] <= room ? "admitted" : "later";
     const unreserved = room - this.#reservedUnder(limit)[quota];
@@ -124,9 +129,10 @@ export class QuotaGate implements ProposalGate {
     const likely = likelyEffect(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
     if (growth > 0 && growth > room) return "refused";
-    // A dry run cannot wait to see.
+    // A dry run must not delay the write, so it counts an uncertain case as refused.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
-    // It fits only by its comparisons, or by what it frees, and a write in flight can change both.
+    // The write fits only because of its comparisons or the space it frees. Retry later if an in-flight write could
+    // change either.
     const relied = [...possible.compared, ...likely.deletes, ...likely.puts.keys().map(singleKey)];
     return relied.some((range) => this.#isChanging(range)) ? "later" : "admitted";
   }

@@ -12,7 +12,7 @@ import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 interface Sum {
   readonly prefix: ByteString;
   bytes: number;
-  /** null: the first count is complete. */
+  /** The initial scan of the prefix, or null once it is complete. */
   counting: { readonly steps: Steps<void>; readonly unpin: () => void } | null;
 }
 
@@ -27,7 +27,7 @@ export class QuotaUsage {
     this.#machine = machine;
   }
 
-  /** Returns null while the bytes are being counted, and if the prefix has no quota of bytes. */
+  /** Returns the keys or bytes in use under a prefix. Bytes are null during the initial scan, or without a byte quota. */
   of(prefix: ByteString, quota: Quota): number | null {
     const { store } = this.#machine;
     if (quota === "keys") return store.count(keysWithPrefix(prefix));
@@ -38,7 +38,7 @@ export class QuotaUsage {
   /** Follows changes of the limits, and takes a step of a first count. Returns whether more steps are needed. */
   step(): boolean {
     const { store, clusterInfo, isApplying } = this.#machine;
-    // A running entry has made changes that neither the count nor the listener would see.
+    // Start no scan while an entry is partly applied: neither the scan nor the listener would see its changes so far.
     if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
       this.#follow(store, clusterInfo.limits);
     if (!this.#isCounting || store !== this.#store) return false;

@@ -1,6 +1,6 @@
 /**
- * Keeps a call from its handler until its rates let it pass. So it has done nothing when it is refused, and while it waits it has no
- * turn and no room for being served (net/grpc/README.md).
+ * Holds a call back from its handler until its rate limits allow it. A rejected call has therefore had no effect, and a
+ * waiting call uses no event-loop time and no serving memory (net/grpc/README.md).
  */
 import type { Rights } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
@@ -25,12 +25,18 @@ import { requestCostOf } from "./request-cost.ts";
 import { failsInReply } from "../calls/pipeline.ts";
 import { CALL_BYTES } from "../../net/grpc/server/call-memory.ts";
 
-/** So many bytes of requests may wait. Further calls are refused, because they would block their connections. */
+/**
+ * The total size of the requests that may wait for rate limits. Further calls are rejected, or they would block their
+ * connections.
+ */
 const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
-/** About so many may still wait for each rate, up to twice the above in all: one flood must not take all places. */
+/**
+ * Each rate limit may queue about this much even then, so that one flood cannot take all slots. The total is capped at
+ * twice `MAX_ASIDE_BYTES`.
+ */
 const RESERVED_BYTES = 4 * 1024 * 1024;
 
-/** A waiting call is refused when a third of its time is left, or this much. */
+/** A waiting call is rejected before its deadline, by a third of its timeout but at most by this margin. */
 const MAX_MARGIN_MS = 2000;
 
 const UNITS: Readonly<Record<Rate, string>> = {
@@ -50,7 +56,7 @@ export interface GateParts {
 
 export class RateGate {
   readonly parts: GateParts;
-  /** These two are only for GatedCall. */
+  /** The waiting calls and their total size. Only GatedCall uses these fields. */
   readonly waiting = new Set<GatedCall>();
   asideBytes = 0;
 
@@ -58,7 +64,7 @@ export class RateGate {
     this.parts = parts;
   }
 
-  /** Returns the method behind the gate. Its requests are read in the `turns` of its port. */
+  /** Wraps a method in the rate limits. Its requests are decoded on `turns`, the queue of its port. */
   before(path: string, method: Method, turns: TurnQueue): Method {
     const { rates, requestLimits } = this.parts;
     const rpc = METHODS.get(path);
@@ -67,7 +73,7 @@ export class RateGate {
     return (call) => (rates.isEmpty ? method(call) : new GatedCall(route, call, method(call)));
   }
 
-  /** Sends the waiting calls elsewhere. */
+  /** Fails the waiting calls with "server stopped", so that their clients retry at another member. */
   stop(): void {
     for (const call of this.waiting) call.refuse(etcdError("server stopped"));
   }
@@ -84,7 +90,7 @@ class GatedCall implements CallHandler {
   readonly #route: Route;
   readonly #call: ServerCall;
   readonly #handler: CallHandler;
-  /** Until the handler gets it. */
+  /** The request, held until it is passed to the handler. */
   #request: Buffer | null = null;
 
   #hasPassed = false;
@@ -109,7 +115,7 @@ class GatedCall implements CallHandler {
     const { turns } = this.#route;
     this.#request = message;
     call.hold(message.length);
-    // Some clients need a window even to say that nothing follows.
+    // Open the flow-control window, which some clients need even to send END_STREAM.
     call.allowMore();
     if (turns.hasTime) this.run();
     else turns.add(this, call.connection);
@@ -132,7 +138,7 @@ class GatedCall implements CallHandler {
     this.#handler.drained();
   }
 
-  /** Finds the rates of the request. */
+  /** Finds the rate limits that apply to the request, and passes or queues the call. */
   run(): void {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
@@ -157,7 +163,7 @@ class GatedCall implements CallHandler {
     this.cancelled();
   }
 
-  /** A call that its handler will refuse takes nothing from the rates, and is not delayed. */
+  /** Returns the call's charges against its rate limits. Returns null if it has none, or if its handler will reject it anyway. */
   #reservationOf(request: Buffer): RateReservation | null {
     const [{ gate, rpc, decode }, call] = [this.#route, this.#call];
     const { rates, rights, machine } = gate.parts;
@@ -188,9 +194,9 @@ class GatedCall implements CallHandler {
     }
     gate.waiting.add(this);
     call.record.delay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
-    // The decoded request is not counted as memory of the call.
+    // Drop the decoded request while the call waits, because the memory budget does not cover it.
     call.record.decoded = null;
-    // A small request would keep all that was read from the socket with it.
+    // Copy a small request, so that it does not keep the whole socket buffer alive.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
     gate.asideBytes = bytes;
     call.hold(-request.length);
@@ -198,8 +204,8 @@ class GatedCall implements CallHandler {
     announceDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
-    // The error must arrive before the client gives up, and a call that passes at the last moment needs time to be served.
-    // In a burst, this call has reached the member late, and thousands of refusals leave together.
+    // Leave a generous margin: the error must reach the client before its deadline, and a call that passes late needs
+    // time to run. In a burst, calls also arrive late and thousands of rejections are sent together.
     const marginMs = Math.min(MAX_MARGIN_MS, remainingMs / 3);
     this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
       this.#refuseBecause("has delayed the call until its deadline"),

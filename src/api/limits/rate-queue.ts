@@ -1,52 +1,64 @@
 /**
- * One rate of one limit at one member: an allowance, and the calls that wait for it.
+ * A token bucket for one rate limit at one member, with the calls that wait for it.
  *
- * The allowance stands for the whole cluster. It grows at the full rate, and shrinks by what this member spends and by what the others
- * report. So the sum holds wherever the calls arrive, and a member that is down needs no share. A call passes while anything is left,
- * however much it takes, and later calls wait until the debt is paid.
+ * The bucket's balance (the allowance) models the whole cluster. It refills at the full rate, and drains by what this
+ * member spends and the others report. So the limit holds wherever calls arrive, and a member that is down needs no
+ * share. A call of any size passes while the balance is positive, and later calls wait until the debt is repaid.
+ *
+ * Example: at 100 writes per second, a full bucket holds 20. A transaction of 50 writes passes and leaves -30, so the
+ * next write waits 300 ms.
  */
 import type { Limit, Rate } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 
-/** An unused allowance grows for so long. */
+/** The bucket's capacity, as the time that it takes to fill. */
 const BURST_MS = 200;
 
-/** A call may overtake one at another member that came so much earlier. Reports are too rare for a stricter order of many calls. */
+/**
+ * A call may overtake one that has waited up to this much longer at another member. Reports are too infrequent for a
+ * stricter order.
+ */
 const OVERTAKING_MS = 150;
-/** A call that takes more of the allowance overtakes none. Otherwise each member would let one pass at the same moment. */
+/** A call that costs more than this much refill time never overtakes. Otherwise all members would admit such a call at once. */
 const LARGE_CALL_MS = 100;
 
-/** Calls of so many bytes keep a distance, also in a burst: together they would hold up other clients. It is half their share of the rate. */
+/** Calls of at least this size are spaced by half their refill time, even in a burst, so that they do not stall other clients. */
 const SPACED_BYTES = 256 * 1024;
 const MAX_SPACE_MS = 25;
 
-/** What a member has said of its waiting calls counts for so long. */
+/** How long another member's report of its waiting calls stays valid. */
 const REPORT_LIFE_MS = 300;
 
-/** How many answers of unknown size are made at a time. One that takes long no longer counts: its client may not read. */
+/**
+ * The most concurrent responses of unknown size. One stops counting after UNMEASURED_MS, as its client may have stopped
+ * reading.
+ */
 const MAX_UNMEASURED = 4;
 const UNMEASURED_MS = 1000;
 
-/** The use is the mean of so many whole seconds. */
+/** Reported usage is averaged over this many whole seconds. */
 const USE_SECONDS = 3;
 
-/** Deleting is the remedy for a flood. So a deletion of a range (2) or of a key (1) overtakes lower calls, with up to half of the rate. */
+/**
+ * 2: a range deletion, 1: a key deletion, 0: other calls. Deletions clean up after a flood, so they may overtake with
+ * up to half the rate.
+ */
 export type Priority = 0 | 1 | 2;
 
 export interface Waiter {
-  /** null: the size of an answer, which is not known yet. */
+  /** The call's cost, or null if that is the still unknown size of its response. */
   readonly amount: number | null;
   readonly priority?: Priority | undefined;
   readonly sinceMs: number;
-  /** Called when it has left the queue, with what was spent for it. */
+  /** Called when the call is admitted, with the amount charged for it. */
   passed(spent: number): void;
 }
 
 /** What a member tells the others about one rate. */
 export interface RateUse {
-  /** Since its last report. Below 0 if more was given back. */
+  /** The amount spent since the member's last report. Negative if more was refunded. */
   readonly spent: number;
-  /** How long its first call has waited; absent: none waits. */
+  /** How long the member's oldest queued call has waited. Absent if its queue is empty. */
   readonly waitedMs?: number | undefined;
 }
 
@@ -65,22 +77,22 @@ export class RateQueue {
   #grownAtMs: number;
   #spacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
-  /** The same waiters, by their priority. */
+  /** The entries of `#waiters`, indexed by priority. */
   readonly #lanes = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
   #nextOvertakingMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #elsewhere = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
-  /** With the times at which they stop counting. */
+  /** Admitted calls whose response size is still unknown, each with the time at which it stops counting. */
   readonly #unmeasured = new Map<Waiter, number>();
   #lastAnswerBytes: number | null = null;
-  /** By the second of the clock. */
+  /** The amount used in each recent second. */
   readonly #used = new Map<number, number>();
   #unreported = 0;
   #hasReportedWaiters = false;
   #timer: Timer | null = null;
   #isRemoved = false;
 
-  /** `onNews` is called when `report` has something to say. */
+  /** `onNews` is called when there is usage to report to the other members. */
   constructor(limit: Limit, rate: Rate, { id, clock }: QueueMember, onNews: () => void) {
     this.#limit = limit;
     this.rate = rate;
@@ -95,7 +107,7 @@ export class RateQueue {
     return this.#limit;
   }
 
-  /** Takes a new version of the limit. Another rate forgives the debt. null: the rate is gone, and all calls pass. */
+  /** Applies an updated limit. Changing the rate refills the bucket. null removes the limit and lets all calls pass. */
   change(limit: Limit | null): void {
     const former = this.#limit;
     this.#limit = limit ?? former;
@@ -105,7 +117,7 @@ export class RateQueue {
     this.#wakeIn(0);
   }
 
-  /** Returns for how long an amount uses up the allowance. */
+  /** Returns the milliseconds that the bucket needs to refill by `amount`. */
   durationOf(amount: number | null): number {
     return (amount ?? this.#lastAnswerBytes ?? 0) / this.#perMs;
   }
@@ -120,7 +132,7 @@ export class RateQueue {
     return this.#lanes[priority].size;
   }
 
-  /** Returns what it has spent for the call. For an unknown amount that is a guess, and `measured` must follow. */
+  /** Charges a call and returns the amount. An unknown amount is estimated, and `measured` must be called later. */
   take(waiter: Waiter): number {
     if (waiter.amount === null) this.#unmeasured.set(waiter, this.#clock.nowMs() + UNMEASURED_MS);
     const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
@@ -140,13 +152,13 @@ export class RateQueue {
     if (this.#waiters.delete(waiter)) this.#wakeIn(0);
   }
 
-  /** `bytes` is 0 if there was no answer. */
+  /** Records the actual size of a response, or 0 if there was none. */
   measured(waiter: Waiter, bytes: number): void {
     if (bytes > 0) this.#lastAnswerBytes = bytes;
     if (this.#unmeasured.delete(waiter)) this.#wakeIn(0);
   }
 
-  /** A negative amount is given back. */
+  /** Takes `amount` from the bucket. A negative amount is a refund. */
   spend(amount: number): void {
     this.#subtract(amount);
     this.count(amount);
@@ -157,7 +169,7 @@ export class RateQueue {
     if (amount < 0) this.#wakeIn(0);
   }
 
-  /** Adds to the use without spending, for a call that passes only because of a dry run. */
+  /** Adds to the usage statistics without draining the bucket, as for a call that passes only because of a dry run. */
   count(amount: number): void {
     const second = Math.floor(this.#clock.nowMs() / 1000);
     const used = this.#used.get(second);
@@ -174,7 +186,7 @@ export class RateQueue {
     return Math.max(0, Math.round(sum / USE_SECONDS));
   }
 
-  /** Returns what the others do not know yet; null: nothing. */
+  /** Returns the usage to send to the other members, or null if there is nothing new. */
   report(): RateUse | null {
     const [first] = this.#waiters;
     const spent = this.#unreported;
@@ -245,7 +257,7 @@ export class RateQueue {
     return (BURST_MS * lower) / waiting;
   }
 
-  /** Calls pass only from a timer, and so never in the middle of other work. */
+  /** Schedules the queue to be served. Using a timer keeps handlers from running in the middle of other work. */
   #wakeIn(delayMs: number): void {
     this.#timer?.cancel();
     this.#timer = this.#waiters.size === 0 ? null : this.#clock.setTimer(delayMs, () => this.#serve());

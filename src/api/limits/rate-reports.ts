@@ -11,7 +11,7 @@ import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
 const RPC = services.KeyValueStore.ReportRates;
 
-/** A member that hangs gets no more than this. It would take all reports at once when it goes on, and have a debt that nobody owes. */
+/** The most outstanding reports per member. A paused member would process its backlog at once, and incur a false debt. */
 const MAX_UNANSWERED = 10;
 const TIMEOUT_MS = 30_000;
 
@@ -30,7 +30,7 @@ export interface ReportsParts {
 
 export class RateReports {
   readonly #parts: ReportsParts;
-  /** By id. */
+  /** The connections to the other members, by member id. */
   readonly #peers = new Map<number, Peer>();
   #isClosed = false;
 

@@ -1,4 +1,4 @@
-/** The way of one call through the queues of its rates, one after the other. */
+/** Takes one call through the queue of each rate limit that applies to it, in order. */
 import type { Clock } from "../../base/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
@@ -20,7 +20,7 @@ export class RateReservation {
   readonly #ahead: Charge[];
   readonly #parts: ReservationParts;
   readonly #passed: Place[] = [];
-  /** The dry runs that count the answer, and would have delayed it. */
+  /** The dry-run limits that would have delayed the call, and still need its response size for their statistics. */
   readonly #spared: RateQueue[] = [];
   #waiting: Place | null = null;
   #answerBytes = 0;
@@ -31,12 +31,12 @@ export class RateReservation {
     this.#parts = parts;
   }
 
-  /** The queue in which the call waits; null: in none. */
+  /** The queue in which the call is waiting, or null. */
   get queue(): RateQueue | null {
     return this.#waiting?.queue ?? null;
   }
 
-  /** See RateQueue.crowdOf. */
+  /** The number of calls of the same priority in the queue where this call waits. */
   get crowd(): number {
     return this.#waiting?.queue.crowdOf(this.#waiting) ?? 0;
   }
@@ -82,7 +82,7 @@ export class RateReservation {
     if (queue !== null) this.#parts.tally.overflowed(queue.limit, queue.rate);
   }
 
-  /** The call will not be served: it frees its place, and gives back what it has taken. */
+  /** Removes a call that will not be served from its queue, and refunds its charges. */
   leave(): void {
     this.#waiting?.queue.remove(this.#waiting);
     this.#waiting = null;
@@ -92,7 +92,7 @@ export class RateReservation {
     }
   }
 
-  /** Counts bytes of the answer; below 0 for those that its client has not taken after all. */
+  /** Charges for response bytes. A negative count refunds bytes that the client never read. */
   answered(bytes: number): void {
     this.#answerBytes += bytes;
     for (const queue of this.#spared) queue.count(bytes);
@@ -103,7 +103,7 @@ export class RateReservation {
     }
   }
 
-  /** The call has ended. What was guessed for its answer is corrected. */
+  /** Replaces the estimated response size with the actual one, once the call has ended. */
   finish(): void {
     this.#isFinished = true;
     this.answered(0);

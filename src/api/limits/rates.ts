@@ -1,4 +1,4 @@
-/** The rates of all limits at one member: which of them a call must pass, and what the members tell each other. */
+/** A member's rate limits: selects those that apply to a call, and exchanges usage reports with the other members. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
@@ -23,7 +23,7 @@ export interface RatesParts extends QueueMember {
 
 interface Rated {
   readonly queue: RateQueue;
-  /** null: the limit is for a user. */
+  /** The keys under the limit's prefix, or null for a per-user limit. */
   readonly range: KeyRange | null;
 }
 
@@ -44,7 +44,7 @@ export class Rates {
     this.#parts = parts;
   }
 
-  /** Takes the limits that this member has applied. */
+  /** Updates the queues to match the limits that this member has applied. */
   follow(limits: readonly Limit[]): void {
     if (limits === this.#limits) return;
     const former = this.#byName;
@@ -64,7 +64,10 @@ export class Rates {
     this.isEmpty = this.#byName.size === 0;
   }
 
-  /** Returns the way of a call through its rates; null if it has none. `userOf` is called only if a user has a rate. */
+  /**
+   * Returns a reservation for the rate limits that apply to a call, or null if none does. Calls `userOf` only for
+   * per-user limits.
+   */
   reservationOf(requestCost: RequestCost, userOf: () => ByteString): RateReservation | null {
     const charges: Charge[] = [];
     let user: ByteString | undefined;
@@ -75,7 +78,7 @@ export class Rates {
         charges.push({ queue, amount, priority: isOfWrites(queue.rate) ? requestCost.priority : 0 });
     }
     if (charges.length === 0) return null;
-    // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.
+    // Queue at the tightest limit first, so that a flood waiting there does not drain limits shared with other clients.
     charges.sort((a, b) => b.queue.durationOf(b.amount) - a.queue.durationOf(a.amount));
     return new RateReservation(charges, this.#parts);
   }

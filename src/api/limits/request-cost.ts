@@ -1,4 +1,4 @@
-/** What a request asks of the rates. */
+/** Computes how much a request counts against rate limits. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { onlyKeyOf, singleKey, type KeyRange, intersection } from "../../engine/kv/key-range.ts";
 import type { Rate } from "../../engine/kv/limits.ts";
@@ -10,16 +10,16 @@ import type { Priority } from "./rate-queue.ts";
 /** One read or one write. */
 export interface Access {
   readonly isWrite: boolean;
-  /** null: it names no key, and counts only for its user. */
+  /** The keys accessed, or null if there are none, so that only per-user limits apply. */
   readonly range: KeyRange | null;
-  /** Of the key and the value. null: only the answer will tell. */
+  /** The size of the key and value, or null if it is known only from the response. */
   readonly bytes: number | null;
 }
 
 export interface RequestCost {
-  /** One of these lists is done. The larger one counts. */
+  /** The accesses of each alternative branch. Only one branch runs, and the most expensive one is charged. */
   readonly branches: readonly (readonly Access[])[];
-  /** At the rates of writes. */
+  /** The call's priority in the queues of write limits. */
   readonly priority?: Priority;
 }
 
@@ -28,7 +28,7 @@ type Store = StateReader["store"];
 /** `etcdctl endpoint health` reads the missing key "health", and Kubernetes reads "/registry/health". A delay would fail these checks. */
 const HEALTH_KEY = /(?:^|\/)health$/;
 
-/** Returns how much of a rate a call takes; null: the size of its answer. `within` is null for the limit of a user. */
+/** Returns a call's cost under one rate, or null if that is its response size. `within` is null for a per-user limit. */
 export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange | null): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
@@ -79,7 +79,8 @@ function branchesOf(operation: Operation, store: Store): RequestCost["branches"]
   if (operation.kind !== "transaction") return [accessesOf(operation, store)];
   const success = operation.success.flatMap((each) => accessesOf(each, store));
   const failure = operation.failure.flatMap((each) => accessesOf(each, store));
-  // Kubernetes updates with "put, or else get". That must not wait behind a flood of lists.
+  // Do not charge single-key reads in the failure branch: Kubernetes' "put, or else get" must not wait behind a flood
+  // of lists.
   if (success.some(({ isWrite }) => isWrite))
     return [success, failure.filter(({ isWrite, bytes }) => isWrite || bytes === null)];
   const isReadOnly = !failure.some(({ isWrite }) => isWrite);
@@ -89,7 +90,7 @@ function branchesOf(operation: Operation, store: Store): RequestCost["branches"]
   return [success, failure, ...compared];
 }
 
-/** Of an inner transaction, both branches count. */
+/** Returns an operation's reads and writes, including both branches of a nested transaction. */
 function accessesOf(operation: Operation, store: Store): Access[] {
   if (operation.kind === "transaction")
     return [...operation.success, ...operation.failure].flatMap((each) => accessesOf(each, store));

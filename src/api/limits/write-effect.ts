@@ -9,7 +9,7 @@ import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
 import type { Operation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
-/** The deleted keys that one write gets credit for. More would hold up the leader. */
+/** At most this many deleted keys are credited to one write, because scanning more would stall the leader. */
 const MAX_CREDITED_KEYS = 10_000;
 /** Comparisons that take more steps are not evaluated. Then both branches count. */
 const MAX_STEPS = 4;
@@ -47,7 +47,7 @@ export function likelyEffect(store: StoreReader, command: Command, possible: Eff
   } catch (error) {
     if (!(error instanceof DamagedValue)) throw error;
   }
-  // A branch that may not run frees nothing.
+  // The branch is unknown, so give no credit for deletions or shrunken values.
   const puts = Array.from(
     possible.puts,
     ([key, bytes]) => [key, Math.max(bytes, bytesOf(store, key))] as const,
@@ -119,7 +119,7 @@ export function netGrowth(store: StoreReader, prefix: ByteString, { puts, delete
   return sum;
 }
 
-/** Returns 0 for a missing key. No key is empty. */
+/** Returns the size of a key and its value. 0 means that the key is missing, because no key is empty. */
 function bytesOf(store: StoreReader, key: ByteString): number {
   const id = store.idAt(key, store.revision);
   return id === null ? 0 : key.length + store.numberOf(id, "valueLength");

@@ -1,4 +1,9 @@
-/** Counts what the clients of this member have caused, in one set of tables for each of the last seconds. Nothing of it is replicated. */
+/**
+ * Counts the load from this member's clients, in one set of tables per recent second. The counts are not replicated.
+ *
+ * Busy seconds are sampled. Example: after a second with 10,000 calls, about 1 small call in 50 is counted, with weight
+ * 50.
+ */
 import type { Clock, Timer } from "../../base/clock.ts";
 import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
@@ -8,25 +13,25 @@ import { MAX_SECONDS } from "../../net/wire/arguments.ts";
 import { METHODS } from "../../net/methods.ts";
 import { keyUse } from "./key-uses.ts";
 
-/** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
+/** This many calls per second, and as many failures, are counted exactly. The rest are sampled at random. */
 const EXACT_CALLS = 1000;
 const SAMPLE_ONE_IN = 16;
-/** After a second with more calls, the next one is sampled from its start, so that about so many are counted. */
+/** The target sample size for a second that follows one with more than EXACT_CALLS calls. */
 const SAMPLES = 200;
-/** A larger call is always counted: that takes little time beside serving it. */
+/** A call of at least this size is always counted, because counting is cheap compared with serving it. */
 const LARGE_BYTES = 32 * 1024;
 
-/** The rows that the tables of a past second keep. */
+/** How many rows the tables of recent seconds keep. Older seconds keep OLD_ROWS. */
 const RECENT = { seconds: 6, rows: 256 };
 const OLD_ROWS = 64;
 
-/** Of more watches, a sample is looked at. */
+/** With more open watches than this, their prefixes are sampled. */
 const EXACT_WATCHES = 4000;
 
 export interface AccountingParts {
   readonly calls: FinishedCalls;
   readonly clock: Pick<Clock, "setTimer">;
-  /** Seconds begin by it, so that all members have the same window. */
+  /** Returns the wall-clock time. Seconds are aligned to it, so that all members report the same window. */
   readonly timeOfDay: () => number;
   /** Returns an integer from `min` to `max`. */
   readonly randomInt: (min: number, max: number) => number;
@@ -42,7 +47,7 @@ export class Accounting {
   readonly #parts: AccountingParts;
   readonly #startMs: number;
   #seconds: readonly Second[] = [];
-  /** Of this second; null: it has had no call. */
+  /** The tables of the current second, or null before its first call. */
   #current: LoadTables | null = null;
   #timer: Timer | null = null;
   #exactCalls = EXACT_CALLS;
@@ -57,7 +62,7 @@ export class Accounting {
     parts.calls.listen((finished) => this.#sample(finished));
   }
 
-  /** Returns the load of so many whole seconds and of the present one, with the watches that are open. */
+  /** Returns the load of the last `seconds` whole seconds and the current one, including open watches. */
   read(seconds: number): LoadWindow {
     const nowMs = this.#parts.timeOfDay();
     const now = Math.floor(nowMs / 1000);
@@ -81,7 +86,7 @@ export class Accounting {
 
   stop(): void {
     this.#timer?.cancel();
-    // Calls that end later must set no timer.
+    // Give calls that end after the stop a dummy table, so that they start no new timer.
     this.#current = new LoadTables();
   }
 
@@ -92,7 +97,7 @@ export class Accounting {
     else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.record.steps === 0) {
       this.#untilSample -= 1;
       if (this.#untilSample > 0) return;
-      // Clients that take turns would fool a fixed distance.
+      // Randomise the sampling interval: a fixed one could always miss one of several alternating clients.
       this.#untilSample = this.#parts.randomInt(1, 2 * this.#oneIn - 1);
       return this.#count(finished, this.#oneIn);
     }
@@ -116,7 +121,7 @@ export class Accounting {
     const nowMs = this.#parts.timeOfDay();
     const number = Math.floor(nowMs / 1000);
     const past = this.#seconds.filter((each) => each.number >= number - MAX_SECONDS && each.number <= number);
-    // A timer may be early.
+    // Reuse the last tables if the timer fired early and their second has not ended.
     const last = past.at(-1);
     const second = last?.number === number && !last.isCollected ? past.pop() : undefined;
     for (const each of past)
@@ -135,7 +140,7 @@ export class Accounting {
     this.#exactFailures = EXACT_CALLS;
     this.#calls = 0;
     this.#current = null;
-    // Its timer ends the sampling, also if no call comes.
+    // Begin the next second now, so that its timer switches sampling off even if no call arrives.
     if (isBusy) this.#beginSecond();
   }
 

@@ -1,6 +1,6 @@
 /**
- * What a call has cost, and which prefixes have caused that. The cost follows from operations and sizes. The time of a call would not
- * do: under load, the victims wait as long as the culprit.
+ * Estimates a call's cost from its operations and sizes, and attributes it to key prefixes. Latency would mislead:
+ * under load, cheap calls wait as long as the expensive calls that delay them.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 import { STATUS } from "../../net/grpc/status.ts";
@@ -13,14 +13,14 @@ import { MAX_USES, type KeyUse } from "./key-uses.ts";
 /** These are weights, not measurements. A unit stands for about a microsecond of one member. */
 export const COST = {
   call: 10,
-  /** Every member logs and applies it. */
+  /** Per write, which every member logs and applies. */
   write: 20,
   event: 5,
   byteIn: 1 / 50,
   byteOut: 1 / 100,
   /** A step of long work, such as a range that looks at many keys to return few. */
   step: 500,
-  /** For each second in which it is open. */
+  /** Per second that a watch is open. */
   watch: 1,
 } as const;
 
@@ -28,7 +28,7 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Load
   const { kind, call, status, hasFailed } = finished;
   const row = METHODS.get(finished.path);
   const load = new LoadCounters();
-  // The steps of such a stream have counted its bytes.
+  // Skip the bytes at the end of a bidirectional stream: they were counted message by message.
   if (kind !== "call" || row?.stream !== "bidi") {
     load.bytesIn = finished.bytesIn;
     load.bytesOut = finished.bytesOut;
@@ -37,7 +37,7 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Load
   else load.calls = 1;
   const lasts = row?.stream === "bidi" || row?.endless === true || row?.untimed === true;
   if (!lasts) load.timeUs = 1000 * finished.elapsedMs;
-  // To cancel is the usual way to end a stream.
+  // Cancellation is the normal end of a stream, so it does not count as an error.
   if (hasFailed && !(lasts && status === STATUS.cancelled)) load.errors = 1;
   if (!hasFailed) for (const use of uses) if (use.kind === "write") load.writes += 1;
   if (uses.length === MAX_USES) {
@@ -90,7 +90,7 @@ export function prefixOf({ key, rangeEnd }: KeyUse): ByteString {
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";
   const length = commonLength(key, rangeEnd);
-  // The keys below "/a/" end at "/a0", also on the later pages of a list.
+  // Recognise a prefix scan by its end: "/a0" ends the prefix "/a/", even when a later page starts at another key.
   const endsPrefix =
     rangeEnd.length === length + 1 && rangeEnd.charCodeAt(length) === key.charCodeAt(length) + 1;
   return key.slice(0, endsPrefix ? length + 1 : length);

@@ -12,9 +12,9 @@ import type { CallListener, FinishedCall } from "./finished-calls.ts";
 import { isSending, whenSent } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
-/** The status of a cluster waits for members that are down. */
+/** Methods that block by design, and are never logged as slow. Status waits for members that are down. */
 const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path);
-/** The one stream that ends as soon as it can. */
+/** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
 const RANGE_STREAM = RPC.KV.RangeStream.path;
 
 /** Returns the listener for `FinishedCalls`. `clock` must be the one that has timed the calls. */
@@ -27,13 +27,13 @@ export function callLog(
   const slowLog = new SlowLog(log, "slow call");
   const leastMs = isDebug ? 0 : Math.min(callMs, applyMs);
 
-  /** `describe` is called at once or never. */
+  /** Logs a call if it was slow or debug logging is on. `describe` is called synchronously or not at all. */
   const judge = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
     const { tookMs, limitMs = 0, storeMs = 0 } = times;
     const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
     const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
     if (isSlow) slowLog.add(tookMs, fields);
-    // A flood of slow calls is summarised, so they need this line, too.
+    // Slow calls get a debug line too, because the slow log only summarises a flood of them.
     if (isDebug) log.debug("call", fields());
   };
 
@@ -74,18 +74,18 @@ export function applyLog(
   };
 }
 
-/** The parts add up to `tookMs`. A call that never came to the store has at most `limitMs`. */
+/** A breakdown of a call's duration, adding up to `tookMs`. A call that never reached the store has at most `limitMs`. */
 interface Times {
   readonly tookMs: number;
-  /** Receiving the request, and waiting for its turn. */
+  /** Time spent receiving the request and queued for the event loop. */
   readonly queueMs?: number;
-  /** Delayed by a limit, which does not make a call slow. */
+  /** Time spent waiting for a rate limit. It does not count towards the slow-call threshold. */
   readonly limitMs?: number;
-  /** Until a write was committed and applied, or the leader had confirmed a read. */
+  /** Time until a write was committed and applied, or the leader confirmed a read. */
   readonly raftMs?: number;
-  /** Reading the store, and building the answer. */
+  /** Time spent reading the store and building the response. */
   readonly storeMs?: number;
-  /** Reading and sending the values of a long answer, at the pace of the client. */
+  /** Time spent reading and sending the values of a long response, at the client's pace. */
   readonly sendMs?: number;
 }
 
@@ -111,7 +111,7 @@ function rounded(times: Times): LogFields {
   return Object.fromEntries(Object.entries(times).map(([name, ms]) => [name, Math.round(10 * ms) / 10]));
 }
 
-/** Of several operations it names the first. */
+/** Returns a call's log fields. If it has several operations, only the first one's key is included. */
 function descriptionOf(finished: FinishedCall): LogFields {
   const { path, call, status, bytesIn, bytesOut } = finished;
   const { address, port, user } = finished.client();

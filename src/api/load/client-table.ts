@@ -8,7 +8,7 @@ import { detached } from "./prefix-table.ts";
 const MAX_ROWS = 1024;
 const MAX_NAME_BYTES = 96;
 
-/** A call that stands for those of a client. */
+/** A representative call of a client. */
 export interface Example {
   readonly method: string;
   readonly key: ByteString;
@@ -18,7 +18,7 @@ export interface ClientRow extends Client {
   readonly load: LoadCounters;
   method: string;
   key: ByteString;
-  /** The method that has caused most of the cost keeps a lead here (the majority vote of Boyer and Moore). */
+  /** The counter of a cost-weighted Boyer-Moore majority vote, which finds the method that causes most of the client's cost. */
   lead: number;
 }
 

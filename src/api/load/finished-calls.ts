@@ -1,4 +1,4 @@
-/** The one place where a member learns what its clients have asked of it. The accounting and the log listen here. */
+/** Publishes finished client calls to their listeners: load accounting and the call log. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Guard } from "../../auth/guard.ts";
 import { identityOf, type CallOrigin } from "../../auth/identity.ts";
@@ -7,13 +7,13 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { keyUsesOf, type KeyUse, keyUse } from "./key-uses.ts";
 
-/** Behind a frontend or the JSON gateway, this is the original client. */
+/** The origin of a call. Behind a frontend or the JSON gateway, it is the original client. */
 export interface Client {
   /** The IP address. */
   readonly address: string;
-  /** 0: not known. */
+  /** The client's TCP port, or 0 if unknown. */
   readonly port: number;
-  /** "": no user. */
+  /** The authenticated user, or "" for an anonymous client. */
   readonly user: ByteString;
 }
 
@@ -30,11 +30,11 @@ export interface FinishedCall {
   /** "/package.Service/Method" */
   readonly path: string;
   readonly call: ServerCall;
-  /** Of gRPC. */
+  /** The gRPC status code. */
   readonly status: number;
-  /** Also true if the status is OK, and the reply has an error (`call.record.replyError`). */
+  /** Whether the call failed, either by its status or by an error in its reply (`call.record.replyError`). */
   readonly hasFailed: boolean;
-  /** From the first byte until the answer was handed over, with all waiting. */
+  /** The time from the request's first byte until the response was handed to the transport, including all waits. */
   readonly elapsedMs: number;
   readonly bytesIn: number;
   readonly bytesOut: number;
@@ -45,7 +45,7 @@ export interface FinishedCall {
 
 export type CallListener = (finished: FinishedCall) => void;
 
-/** What a stream reports while it lasts. */
+/** The hooks through which an open stream reports its activity. */
 export type StreamSteps = Pick<FinishedCalls, "step" | "watchStreams">;
 
 export interface OpenWatches {
@@ -56,7 +56,6 @@ export interface OpenWatches {
 const NO_USES: readonly KeyUse[] = [];
 
 export class FinishedCalls {
-  /** The streams that are open. */
   readonly watchStreams = new Set<OpenWatches>();
   readonly #guard: Pick<Guard, "authenticator">;
   readonly #listeners: CallListener[] = [];
@@ -70,7 +69,7 @@ export class FinishedCalls {
     this.#listeners.push(listener);
   }
 
-  /** Calls between members are not reported. */
+  /** Reports a finished client call. Calls between members are not reported. */
   ended(path: string, call: ServerCall, status: number, elapsedMs: number): void {
     if (this.#listeners.length === 0) return;
     const finished = this.#describe("call", call, call.record.receivedBytes, call.record.sentBytes, null);
@@ -80,7 +79,7 @@ export class FinishedCalls {
     for (const listener of this.#listeners) listener(finished);
   }
 
-  /** `range` is that of a watch. */
+  /** Reports a request or a batch of events on an open stream. `range` is the watched range, if any. */
   step(
     kind: "request" | "events",
     call: ServerCall,

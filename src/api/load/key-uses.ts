@@ -11,7 +11,7 @@ import { type Decoder, decoderOf, keysOfRequest } from "../calls/request.ts";
 /** One operation of a request. */
 export interface KeyUse {
   readonly kind: "read" | "write" | "compare" | "watch";
-  /** At most MAX_KEY_BYTES of it. */
+  /** The key, truncated to MAX_KEY_BYTES. */
   readonly key: ByteString;
   /** As in etcd: "" for a single key, "\0" for no end. */
   readonly rangeEnd: ByteString;
@@ -21,13 +21,13 @@ export interface KeyUse {
 
 const MAX_KEY_BYTES = 256;
 
-/** Of one request. The rest is not looked at. */
+/** The most operations listed for one request. The rest are ignored. */
 export const MAX_USES = 256;
 
 /** The tags and lengths of a key and its value. */
 const FRAMING_BYTES = 4;
 
-/** A request that was refused for its size still has keys. */
+/** Decode without a size limit, so that the keys of a request rejected for its size can still be reported. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
 const NO_BYTES = Buffer.alloc(0);
@@ -68,7 +68,7 @@ export function keyUse(kind: KeyUse["kind"], range: KeyRange, valueBytes: number
   return { kind, key: beginning(start), rangeEnd: beginning(rangeEnd), bytes };
 }
 
-/** Returns a copy, because a slice would keep the whole key in memory. */
+/** Truncates a key by copying, because a slice would keep the whole key in memory. */
 function beginning(key: ByteString): ByteString {
   return key.length <= MAX_KEY_BYTES
     ? key

@@ -14,7 +14,7 @@ export class LoadCounters implements LoadFigures {
   laggingWatches = 0;
   isEstimate = false;
 
-  /** Adds `other` so many times. */
+  /** Adds `other`, multiplied by `times`. */
   add(other: LoadFigures, times = 1): this {
     this.cost += times * other.cost;
     this.calls += times * other.calls;

@@ -18,13 +18,13 @@ const DEFAULT_ROWS = 20;
 
 type Names = readonly { readonly id: MemberId; readonly name: string }[];
 
-/** The member that serves the call. */
+/** The load data of the member that serves the call. */
 export interface OwnLoad {
   readonly identity: Pick<Identity, "clusterId" | "serverId">;
-  /** null: it is turned off. */
+  /** The member's load accounting, or null if it is disabled. */
   readonly accounting: Pick<Accounting, "read"> | null;
   readonly series: Pick<SeriesRecorder, "read" | "minutes">;
-  /** Of all members. */
+  /** Returns the ids and names of all members. */
   readonly names: () => Names;
 }
 
@@ -67,7 +67,7 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
   };
 }
 
-/** Release 0.3 ignores `atMs`, and answers with the present. */
+/** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
 function onlyAt(atMs: number | undefined, answer: MemberAnswer<TopReply>): MemberAnswer<TopReply> {
   if (answer.reply === null || answer.reply.atMs === atMs) return answer;
   return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };

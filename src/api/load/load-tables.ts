@@ -1,4 +1,4 @@
-/** The load of some time, by client, by host and by prefix. Seconds add up to a window, and members to a cluster, in the same way. */
+/** The load during a period, by client, host and prefix. Tables are summed both across seconds and across members. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
 import { ClientTable, type Example } from "./client-table.ts";
@@ -14,11 +14,11 @@ export interface LoadWindow {
   readonly tables: LoadTables;
 }
 
-/** Of each table that a member hands over. */
+/** The most rows per table that a member sends. */
 const SENT_ROWS = 400;
 
 export class LoadTables {
-  /** If this is an estimate, so is every row: a sample may have missed any call. */
+  /** The total load. If it is an estimate, so is every row, because sampling may have missed any call. */
   readonly total = new LoadCounters();
   readonly clients = new ClientTable();
   readonly hosts = new ClientTable();
@@ -68,10 +68,10 @@ export class LoadTables {
     return this.#tables(rows, SENT_ROWS + 1);
   }
 
-  /** Returns the tables for people. */
+  /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
   ranked(limit: number): Tables {
     const tables = this.#tables(usefulPrefixes(this.prefixes.rows()), limit);
-    // The keys that have nothing in common name no culprit, so they come last.
+    // The catch-all row comes last, because it does not identify a source of load.
     return { ...tables, prefixes: tables.prefixes.toSorted((a, b) => isOthers(a) - isOthers(b)) };
   }
 

@@ -1,10 +1,13 @@
-/** Tells when the last piece of a long answer has left. Its values are read while it is sent, which is after its call has ended. */
+/**
+ * Reports when the last chunk of a long response has been sent. Its values are read during sending, after the handler
+ * has ended the call.
+ */
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 
 /** The calls whose long answer is being sent, each with its listener. */
 const sending = new WeakMap<ServerCall, (() => void) | null>();
 
-/** Returns the message that `call` must send in place of `message`. */
+/** Wraps `message` so that its completion is tracked. The call must send the returned message. */
 export function followed(call: ServerCall, message: LongMessage): LongMessage {
   sending.set(call, null);
   const release = (): void => {
@@ -20,7 +23,7 @@ export function isSending(call: ServerCall): boolean {
   return sending.has(call);
 }
 
-/** Calls `listener` when the answer has left, or the client has given up. Only while `isSending`. */
+/** Calls `listener` when the response has been sent or the client has cancelled. Valid only while `isSending` is true. */
 export function whenSent(call: ServerCall, listener: () => void): void {
   sending.set(call, listener);
 }

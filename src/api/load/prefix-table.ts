@@ -13,7 +13,7 @@ export interface PrefixRow {
 }
 
 export class PrefixTable {
-  /** Whether a part of some row may count for a shorter prefix. */
+  /** Whether rows have been folded, so that some of a key's load may be listed under a shorter prefix. */
   isEstimate = false;
   #rows = new Map<ByteString, PrefixRow>();
 
@@ -33,12 +33,12 @@ export class PrefixTable {
     this.isEstimate ||= other.isEstimate;
   }
 
-  /** In the order of the keys. */
+  /** Returns the rows, sorted by key. */
   rows(): readonly PrefixRow[] {
     return [...this.#rows.values()].toSorted((a, b) => (a.prefix < b.prefix ? -1 : 1));
   }
 
-  /** Leaves at most `count` rows, and one for the rest: each has at least that share of the cost. */
+  /** Folds the table into at most `count` rows, each with at least 1/`count` of the cost, plus one row for the remainder. */
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     const rows = this.rows();
@@ -53,7 +53,7 @@ export class PrefixTable {
         for (let from = start, to = start + 1; from < end; from = to++) {
           const byte = rows[from]?.prefix.charCodeAt(length);
           while (to < end && rows[to]?.prefix.charCodeAt(length) === byte) to++;
-          // The row of the common prefix itself goes on as the rest.
+          // A row whose key is the common prefix itself has no next byte, and is merged into the remainder.
           const light = Number.isNaN(byte) ? (rows[from] ?? null) : fold(from, to);
           if (light !== null) rest.load.add(light.load);
         }

@@ -15,10 +15,10 @@ interface Group extends PrefixRow {
   readonly rows: readonly PrefixRow[];
 }
 
-/** Of more siblings, only those with a hundredth of all load get rows. */
+/** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
 const FEW_SIBLINGS = 40;
 const NOTICEABLE = 0.01;
-/** A nested row has these shares of the row that includes it, and of all load. */
+/** The minimum shares that a nested row must have of its parent's load and of the total load. */
 const BUSY_IN_PARENT = 0.25;
 const BUSY_IN_ALL = 0.05;
 /** A prefix without separators grows as long as it keeps this share of its load. */
@@ -26,7 +26,7 @@ const NEARLY_ALL = 0.9;
 
 const SEPARATOR = /[/:._|#-]$/;
 
-/** The rows must be in the order of their keys, and must not overlap. */
+/** Groups rows into prefixes for display. The rows must be sorted by key and must not overlap. */
 export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefix[] {
   const root = groupOf("", rows);
   const found: UsefulPrefix[] = [];
@@ -34,7 +34,7 @@ export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefi
     const least = Math.max(BUSY_IN_PARENT * parentCost, BUSY_IN_ALL * root.load.cost);
     for (const child of children.filter(({ load }) => load.cost >= least)) {
       const parts = childrenOf(child);
-      // Of a chain of prefixes with the same load, the longest says most.
+      // Skip a prefix if a longer, more specific one has nearly all of its load.
       if (!parts.some(({ load }) => load.cost >= NEARLY_ALL * child.load.cost))
         found.push({ prefix: child.prefix, load: child.load, isRest: false, isNested: true });
       addBusyParts(parts, parentCost);
@@ -75,7 +75,7 @@ function groupOf(prefix: ByteString, rows: readonly PrefixRow[]): Group {
 function childrenOf({ prefix, rows }: Group): readonly Group[] {
   const longer = rows.filter((row) => row.prefix.length > prefix.length);
   const directories = Map.groupBy(longer.filter(hasSlash), ({ prefix: key }) => {
-    // A slash at the beginning is no level.
+    // A leading slash does not count as a directory level.
     const end = key.indexOf("/", Math.max(1, prefix.length));
     return end < 0 ? key : key.slice(0, end + 1);
   });
@@ -106,7 +106,7 @@ function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): read
   });
 }
 
-/** Returns the longest beginning that nearly all of the load has. */
+/** Returns the longest prefix that covers nearly all of the rows' load. */
 function stemOf(rows: readonly PrefixRow[]): ByteString {
   const least = NEARLY_ALL * sumOf(rows).cost;
   for (let most = rows; ;) {

@@ -14,7 +14,7 @@ import { isBetweenServers, METHODS, RPC } from "../../net/methods.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import type { FinishedCalls } from "../load/finished-calls.ts";
 
-/** The names of gRPC's statuses in the metrics of other servers. */
+/** The status names used in the `grpc_code` label, spelled as other gRPC servers spell them. */
 const CODES: ReadonlyMap<number, string> = new Map(
   Object.entries(STATUS).map(([name, status]) => {
     if (status === STATUS.ok) return [status, "OK"];
@@ -27,7 +27,7 @@ export function statusName(status: number): string {
   return CODES.get(status) ?? String(status);
 }
 
-/** With these, a valid call was not served. The other errors are mistakes of the caller, or ordinary answers. */
+/** Statuses that mean that a valid call was not served. Other errors are the caller's mistakes or normal results. */
 const UNSERVED_STATUSES: ReadonlySet<number> = new Set([
   STATUS.deadlineExceeded,
   STATUS.resourceExhausted,
@@ -43,7 +43,7 @@ const UNSERVED_REPLIES: ReadonlySet<string> = new Set([
   "INTERNAL",
 ]);
 
-/** Counted apart, so that many reads do not hide that every write fails. */
+/** Reads and writes are counted separately, so that many successful reads do not hide that every write fails. */
 const CALL_KINDS = ["read", "write", "other"] as const;
 
 /** Members and frontends poll each other with this call. */
@@ -62,7 +62,7 @@ interface Calls {
   errorReplies: number;
   /** Calls that have ended with one of UNSERVED_STATUSES or UNSERVED_REPLIES. */
   unserved: number;
-  /** By status. `read` takes the count for OK from `succeeded`. */
+  /** The number of finished calls per status. `read` fills in the count for OK from `succeeded`. */
   readonly ended: Map<number, number>;
   readonly succeeded: Histogram;
   readonly failed: Histogram;
@@ -94,14 +94,14 @@ function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
 export class CallMetrics {
   /** Calls that have failed at frontends. Only `totals` has them, because frontends have metrics of their own. */
   frontendErrors = 0;
-  /** Is told of each call of a client that ends. */
+  /** The listener for finished client calls. */
   finished: Pick<FinishedCalls, "ended"> | null = null;
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   readonly #byPath = new Map<string, Calls>();
   readonly #nowMs: () => number;
 
-  /** `peerTrafficOf` returns where the bytes of a call between servers count. */
+  /** `peerTrafficOf` returns the byte counters for a method that peers call. */
   constructor(peerTrafficOf?: (method: string) => Traffic, nowMs: () => number = monotonicMs) {
     this.#nowMs = nowMs;
     this.#peerTrafficOf = peerTrafficOf;
@@ -140,7 +140,7 @@ export class CallMetrics {
       if (method === undefined || peerMethod !== null || isPoll(method)) continue;
       const lasts = method.stream !== undefined || method.untimed === true;
       totals.calls += succeeded.count + failed.count;
-      // To cancel is the usual way to end a stream.
+      // Cancellation is the normal end of a stream, so it does not count as an error.
       totals.errors += failed.count + errorReplies - (lasts ? (ended.get(STATUS.cancelled) ?? 0) : 0);
       if (method.format.keys === undefined) continue;
       totals[isWrite(method) ? "writes" : "reads"] += succeeded.count - errorReplies;
@@ -150,7 +150,7 @@ export class CallMetrics {
   }
 
   read(): readonly Metric[] {
-    // As in etcd, its methods have counters before their first call, which may already fail.
+    // As in etcd, export zero counters for every etcd method, so that a failure of its very first call is visible.
     for (const { path, isNative } of METHODS.values()) if (!isNative) this.#callsOf(path);
     const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
     const ended = all.flatMap(({ labels, ended, succeeded }) =>
@@ -204,7 +204,7 @@ export class CallMetrics {
     });
   }
 
-  /** Returns what etcd counts apart from its calls. */
+  /** Returns the etcd_* metrics that are derived from the call counters. */
   #etcdMetrics(all: readonly Calls[]): readonly Metric[] {
     const of = (method: string): Calls | undefined =>
       all.find(({ labels }) => labels["grpc_method"] === method);

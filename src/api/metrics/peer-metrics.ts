@@ -25,7 +25,7 @@ const LEADER_METHODS: ReadonlySet<string> = new Set([
   "HashState",
 ]);
 
-/** The snapshots to one server, or from it. */
+/** Statistics on the snapshots sent to, or received from, one peer. */
 class Transfers {
   readonly durations = new Histogram();
   failures = 0;
@@ -46,9 +46,9 @@ class Transfers {
   }
 }
 
-/** etcd's alert for slow links has the same limit. */
+/** A longer round trip counts as slow. etcd's alert for slow links uses the same threshold. */
 const SLOW_ROUND_TRIP_MS = 150;
-/** Fewer in a row may be a pause of either process. */
+/** This many consecutive slow round trips mark a link as slow. Fewer may come from a pause of either process. */
 const SLOW_ROUND_TRIPS = 20;
 
 class Peer {
@@ -58,11 +58,11 @@ class Peer {
   readonly received = new Transfers();
   failures = 0;
   disconnections = 0;
-  /** In a row. */
+  /** The number of consecutive slow round trips. */
   slowRoundTrips = 0;
   /** Whether the last request was answered. */
   isActive = false;
-  /** Of the last heartbeat since this member became the leader. */
+  /** The round-trip time of the last heartbeat, or null if there was none since this member became leader. */
   roundTripMs: number | null = null;
 }
 
@@ -70,7 +70,7 @@ export class PeerMetrics {
   /** Called for each heartbeat while the round trips to a member stay slow. */
   onSlow: ((to: MemberId, roundTripMs: number) => void) | null = null;
   readonly #peers = new Map<MemberId, Peer>();
-  /** Of calls whose sender is not known. etcd gives that the id 0. */
+  /** Byte counters for calls from an unknown sender, which etcd labels with the id 0. */
   readonly #unnamedTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   #leaderTraffic = this.#unnamedTraffic;
   readonly #nowMs: () => number;
@@ -79,10 +79,13 @@ export class PeerMetrics {
     this.#nowMs = nowMs;
   }
 
-  /** Returns where the calls to a server count. */
+  /** Returns the byte counters for calls to a peer. */
   readonly trafficOf = (id: MemberId): Traffic => this.#peerOf(id).traffic;
 
-  /** Returns where a call from another server counts. It is counted before its message is read. */
+  /**
+   * Returns the byte counters for an incoming peer call. The sender is inferred from the method, as the message is not
+   * decoded yet.
+   */
   readonly incomingTrafficOf = (method: string): Traffic =>
     LEADER_METHODS.has(method) ? this.#leaderTraffic : this.#unnamedTraffic;
 
@@ -112,7 +115,7 @@ export class PeerMetrics {
     }
   }
 
-  /** Returns the same transport, but measured. */
+  /** Wraps a transport to record round-trip times and failures. */
   measured(transport: Transport): Transport {
     return {
       setPeers: (peers) => transport.setPeers(peers),
@@ -158,7 +161,7 @@ export class PeerMetrics {
     const others = members.filter((other) => other !== id);
     const by = <Value>(label: string, valueOf: (peer: Peer) => Value) =>
       others.map((other) => [{ [label]: hexIdOf(cluster, other) }, valueOf(this.#peerOf(other))] as const);
-    // Followers do not talk to each other.
+    // List only the links between the leader and its followers, because followers do not call each other.
     const active = others
       .filter((other) => leaderId === id || leaderId === other)
       .map((other) => [pair(other), Number(leaderId === other || this.#peerOf(other).isActive)] as const);
@@ -238,7 +241,7 @@ function transferMetrics(name: string, all: readonly Sample<Transfers>[]): reado
 
 const newPeer = (): Peer => new Peer();
 
-/** Other requests wait for the disk. */
+/** Only heartbeats measure the network's round trip, because other requests also wait for the disk. */
 function isHeartbeat(request: PeerRequest): boolean {
   return request.kind === "appendEntries" && request.entries.length === 0;
 }

@@ -7,19 +7,19 @@ import type { Clock } from "../../base/clock.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile } from "../../engine/storage/server-files.ts";
 
-/** One such fsync is logged, as in etcd. */
+/** As in etcd, even a single fsync that takes longer than this is logged. */
 const VERY_SLOW_MS = 1000;
-/** Ten times what a rotating disk needs. */
+/** An fsync counts as slow above this: ten times what a rotating disk needs. */
 const SLOW_MS = 100;
-/** How many fsyncs of the log decide. */
+/** The number of recent log fsyncs from which the disk is judged. */
 const JUDGED = 10;
-/** An idle member has no newer fsyncs to judge by. */
+/** Slow fsyncs expire after this time, because an idle member makes no new ones to replace them. */
 const FORGOTTEN_AFTER_MS = 300_000;
 
 export class SyncWatch {
   readonly #slowLog: SlowLog;
   readonly #clock: Pick<Clock, "nowMs">;
-  /** A ring. */
+  /** A ring buffer of the latest log fsync durations. */
   readonly #durationsMs = new Float64Array(JUDGED);
   #next = 0;
   #lastSlowAtMs = -Infinity;

@@ -16,11 +16,11 @@ import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile, isValueFile } from "../../engine/storage/server-files.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
-/** As in etcd. */
+/** etcd's thresholds for a slow apply and a slow ReadIndex. */
 const SLOW_APPLY_MS = 100;
 const SLOW_READ_MS = 500;
 
-/** From 1 s to three months. */
+/** Histogram buckets for lease TTLs, from 1 s to three months. */
 const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 
 /** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
@@ -42,7 +42,7 @@ class Writes implements FileMeter {
 }
 
 export class WorkMetrics implements NodeMeter {
-  /** Is told how long each entry took, with etcd's name for its kind. */
+  /** Called after each entry is applied, with etcd's name for its operation and the duration. */
   onApplied: ((operation: string, durationMs: number) => void) | null = null;
   readonly #log = new Writes();
   readonly #values = new Writes();
@@ -51,7 +51,7 @@ export class WorkMetrics implements NodeMeter {
   readonly #snapshotSaves = new Histogram();
   readonly #compactionPauses = new Histogram(MS_BOUNDS);
   readonly #compactions = new Histogram(MS_BOUNDS);
-  /** null: no compaction is running. */
+  /** When the running compaction started, or null if none is running. */
   #compactingSinceMs: number | null = null;
   #firstPauseMs = 0;
   readonly #applied = new Map<string, Histogram>();
@@ -71,7 +71,7 @@ export class WorkMetrics implements NodeMeter {
     return isValueFile(name) ? this.#values : this.#snapshots;
   }
 
-  /** Returns a copy. */
+  /** Returns a copy of the histogram of log fsync durations. */
   logSyncs(): Histogram {
     return Histogram.sum([this.#log.syncs]);
   }

@@ -1,4 +1,4 @@
-/** The call ExpiringClients. It is not a part of the status, because anybody may read that. */
+/** Lists the clients whose certificates expire soon. This is separate from Status, which needs no authentication. */
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
@@ -20,7 +20,7 @@ export function expiringClientsHandler(
   return (args, call) =>
     askMembers({ current, call, method, args, own, purpose: "to list them" }, (answers) => {
       const replies = answers.flatMap(({ reply }) => reply ?? []);
-      // Only a member's reply proves to a frontend that the caller has the rights.
+      // A frontend adds its own clients only after a member has replied, which shows that the caller is authorised.
       if (own === null && replies.length > 0) replies.push(ownClients());
       const earliest = firstOf(
         replies.flatMap(({ clients }) => clients).toSorted((a, b) => a.endMs - b.endMs),
@@ -35,7 +35,7 @@ export function expiringClientsHandler(
 
 function ownClients(): ExpiringClientsReply {
   const clients = clientsExpiringWithin(1000 * CERTIFICATE_WARNING_SECONDS);
-  // Reading a name is slow, and thousands of connections can share one certificate.
+  // Deduplicate first: parsing a common name is slow, and thousands of connections can share one certificate.
   const distinct = new Map(
     clients.map((client) => [`${client.endMs} ${client.certificate.subject}`, client]),
   );
@@ -46,7 +46,7 @@ function ownClients(): ExpiringClientsReply {
   );
 }
 
-/** Returns the first certificates, each once. */
+/** Returns the first MAX_CLIENTS distinct certificates. */
 function firstOf(all: Iterable<ExpiringClient>): ExpiringClientsReply {
   const clients: ExpiringClient[] = [];
   const reply = { code: "OK", error: "", clients, missing: [] } as const;

@@ -62,7 +62,7 @@ export interface FrontEndServiceOptions {
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
-  /** Absent at a member, which reports its certificates in its vitals. */
+  /** The frontend's certificate monitor. A member omits it, and reports its certificates in its own status. */
   readonly certificates?: Pick<CertificateWatch, "first">;
   /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
@@ -130,7 +130,8 @@ async function startServer(
   try {
     await membership.admit(id, deadline, current.authenticator.credentialsOf(call));
   } catch (error) {
-    // The leader has refused the server, which would wait forever. After any other error it may still be added.
+    // Stop a new server that the leader has rejected, or it would wait forever. After any other error it may still be
+    // added.
     const isRefused = error instanceof RaftKvError && error.code === "failedPrecondition";
     if (isRefused && isNew && member() === null) await servers.retire(id);
     throw error;
@@ -148,7 +149,7 @@ async function removeMember(
   return replyTo(async () => {
     await servers.retire(id).catch((error: unknown) => {
       if (!(error instanceof RaftKvError)) throw error;
-      // Not the error's own code, which could mean that nothing was done.
+      // Use "internal", because the original error code could suggest that the removal did not happen.
       const what = `server ${id} was removed, but its process was not stopped: ${describeError(error)}`;
       throw new RaftKvError("internal", what, { cause: error });
     });
@@ -161,7 +162,7 @@ async function clusterStatus(
 ): Promise<Partial<ClusterStatus>> {
   const { connection } = current;
   if (connection === null) return { version, ...current.absence };
-  // A status must not fail for its events.
+  // If the events cannot be fetched, return the status without them.
   const events = timeline({ sinceMs: 0, clusterId: "" }, call).then(
     (reply) => reply.events,
     () => [],

@@ -9,7 +9,7 @@ import type { Declaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
-/** A client's "now" may be so much ahead of this member's clock. */
+/** How far a client's "now" may be ahead of this member's clock. */
 const CLOCK_SLACK_MS = 1000;
 
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {

@@ -52,7 +52,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly usage: () => Usage | null;
   readonly vitals: () => Vitals | null;
   readonly timings: () => Pick<ServerStatus, "uptimeMs" | "roundTrips" | "peerFailures">;
-  /** Reads nothing from the disk. 0 for a missing key. */
+  /** Returns the length of a key's value, or 0 if the key is missing, without reading the disk. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
 }
@@ -155,7 +155,8 @@ export async function getValue(
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {
   const { node, rights, limits, valueLength, isEncrypted } = context;
-  // Answers have this copy. `request.arg` would keep the whole request until the client reads.
+  // Responses use this copy of the key, because `request.arg` would keep the whole request in memory until the client
+  // reads.
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
@@ -215,7 +216,10 @@ function denialOf(check: () => void): Refusal | null {
   }
 }
 
-/** A call without a deadline is refused, so that its client can try another member. */
+/**
+ * Returns whether the deadline allows another wait. A call without a deadline fails instead, so that its client can try
+ * another member.
+ */
 function mayWaitAgain(call: CallContext): boolean {
   return (call.remainingMs ?? 0) > MAX_BEHIND_MS && !(call instanceof ServerCall && call.isOver);
 }

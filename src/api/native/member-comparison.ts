@@ -1,6 +1,6 @@
 /**
- * The call CompareMembers. Like Status it needs no user, and the caller need not reach the members. So a member compares with its own
- * rights, and returns only verdicts. A frontend may have no rights, and asks a member.
+ * The CompareMembers call, which checks that all members have the same data. It needs no login, so a member compares
+ * with its own credentials and returns only verdicts. A frontend may lack credentials, and asks a member.
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
@@ -28,7 +28,7 @@ export function comparisonHandler(
 ): () => Promise<Partial<Comparison>> {
   const throttled = throttle(clock);
   const compare = async (): Promise<Partial<Comparison>> => {
-    // A single member may advertise a peer URL that it cannot reach.
+    // Skip the network in a one-member cluster, whose advertised peer URL may be unreachable.
     if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")
       return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
     const members = await reachedMembers(current);

@@ -58,14 +58,14 @@ export class MemberFrontEnd {
       membership: new Membership(current),
       servers: noServerManager("member"),
       version: context.version,
-      // The guard of the port has checked the caller.
+      // No check is needed: the port's guard has already authorised the caller.
       authorizeStart: async () => {},
       savedRightsOf: async (call) => context.rightsOf(call),
     });
     this.#context = context;
     this.#current = current;
     const tellOthers = this.#connected((report: ReportArchivedArgs, call: CallContext) => {
-      // Nothing else tells this connection of new members.
+      // Refresh the member list, because nothing else tells this connection of membership changes.
       if (!hasMembers(current, context)) void current.refresh();
       return tellMembers(current, report, call, context.identity.serverId);
     });
@@ -116,7 +116,7 @@ export class MemberFrontEnd {
     };
   }
 
-  /** Before a call that asks all members, the connection learns of new ones. */
+  /** Wraps a handler that calls all members, so that it first refreshes a stale member list. */
   #askingMembers<A extends Recipient, R>(
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
@@ -126,7 +126,10 @@ export class MemberFrontEnd {
     });
   }
 
-  /** A single member may advertise a peer URL that it cannot reach. */
+  /**
+   * Fills in this member's status locally if it could not call itself. A lone member's advertised peer URL may be
+   * unreachable.
+   */
   #withOwnStatus(member: MemberStatus): MemberStatus {
     if (member.reachable || member.id !== this.#context.identity.serverId) return member;
     return { ...member, reachable: true, server: serverStatus(this.#context) as ServerStatus };

@@ -1,7 +1,7 @@
 /**
  * Membership changes and leadership transfer (dissertation §3.10 and chapter 4). Only the leader accepts them.
  *
- * AddMember adds a server in three steps, so that it does not slow down commits while it catches up (M5):
+ * AddMember adds a server in three steps, so that it does not slow down commits while it catches up:
  *   1. Check that the server responds at its address and waits to join this cluster.
  *   2. Add it as a non-voter, which receives the log.
  *   3. When it has caught up, promote it to a voter.
@@ -41,7 +41,7 @@ export interface MembershipContext {
   readonly addresses: Addresses;
   readonly clock: Clock;
   readonly audit: Pick<Audit, "requested">;
-  /** Of the call. */
+  /** The caller that requested the change, for the audit log. */
   readonly author: ByteString;
   readonly probe: (address: string, id: MemberId, clusterId: string, timeoutMs: number) => Promise<Probe>;
 }
@@ -52,7 +52,7 @@ type NewMember = Pick<Member, "id" | "address">;
 
 const SUCCESS = { success: true };
 
-/** For a caller that sets no deadline. */
+/** The timeout of a membership change whose caller sets no deadline. */
 const DEFAULT_TIMEOUT_MS = 30_000;
 /** An answer leaves this long before the caller's deadline, or a tenth of the timeout if that is less. */
 const ANSWER_MARGIN_MS = 500;
@@ -74,7 +74,7 @@ export function membershipHandlers(
   };
 }
 
-/** Returns invalid arguments as an answer. */
+/** Runs `serve`, and converts an "invalidArgument" error into an error reply. */
 async function answer(serve: () => Answer): Answer {
   try {
     return await serve();
@@ -165,7 +165,7 @@ async function promoteWhenCaughtUp(context: MembershipContext, id: MemberId, dea
   const { clock } = context;
   for (;;) {
     const outcome = await commitChange(context, { kind: "promote", id }, deadlineMs);
-    // Another call may have promoted it.
+    // "Already a voter" counts as success, because a concurrent call may have promoted the server.
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "voter")) return SUCCESS;
     const isRemoved = outcome.kind === "refused" && outcome.why === "unknownMember";
     const isBehind = outcome.kind === "refused" && outcome.why === "notCaughtUp";

@@ -51,7 +51,7 @@ export async function writeAsLeader(
     return access.route(answeredInTime(call, requestTimeoutMs), command, true).then(writeReply);
   });
   if (code === "OK") return { success: true };
-  // After UNAVAILABLE, nothing was written.
+  // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
   return code === "UNAVAILABLE" && !leads() ? notLeader(node.status().leaderId) : { code, error };
 }
 

@@ -2,10 +2,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
-/** Clients read a snapshot in chunks, without long pauses. */
+/** A snapshot that is not read for this long is closed. Clients fetch its chunks without long pauses. */
 const IDLE_MS = 30_000;
 
-/** An open snapshot keeps its file on the disk, also after a newer one has replaced it. */
+/** Open snapshots are limited because each keeps its file on disk, even after a newer one has replaced it. */
 const MAX_OPEN = 4;
 
 interface OpenSnapshot {
@@ -16,7 +16,7 @@ interface OpenSnapshot {
 /** Keeps snapshots open that clients read. */
 export class OpenSnapshots {
   readonly #clock: Clock;
-  /** The one that was used last is at the end. */
+  /** The open snapshots, least recently used first. */
   readonly #byName = new Map<string, OpenSnapshot>();
 
   constructor(clock: Clock) {
@@ -46,7 +46,7 @@ export class OpenSnapshots {
     }
     this.#use(name, open.source);
     return open.source.read(offset, maxBytes).catch((error: unknown) => {
-      // The checkpoint that replaces a damaged one can have the same name.
+      // Drop the unreadable snapshot, because the checkpoint that replaces it can have the same name.
       if (this.#byName.get(name)?.source === open.source) this.#drop(name);
       throw error;
     });

@@ -19,7 +19,7 @@ export interface Refusal {
 
 const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
-/** `leaderId` null: unknown. */
+/** Returns a NOT_LEADER error, which names the leader if it is known. */
 export function notLeader(leaderId: MemberId | null): Refusal {
   if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
   return { error: `not the leader; server ${leaderId} leads`, code: "NOT_LEADER", leaderId };

@@ -21,7 +21,7 @@ export function snapshotHandlers(
   return {
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
-      // The caller was checked before this server knew the latest rights.
+      // Check permissions again, because this member may have applied changes to them while it took the snapshot.
       rights.check(call, NO_PERMISSIONS);
       if (reply.error === undefined) audit.downloads("a snapshot", rights.authorOf(call));
       return reply;

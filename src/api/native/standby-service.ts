@@ -55,7 +55,8 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeNotes(standby.notes);
-  // The notes cannot change after a takeover. The name is that of one takeover, because the next standby copies the role.
+  // The standby's notes are frozen after a takeover, so creating this role records that the users were checked. Its
+  // name is unique to the takeover, because a later standby copies the role.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {
@@ -68,7 +69,7 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   };
 }
 
-/** Returns the field by which a client knows that its revisions, leases and locks of the source hold here. */
+/** Returns `continues`, the source's cluster id, if the source's revisions, leases and locks remain valid after a takeover. */
 export function continuedCluster({ clusterInfo: { standby } }: StateReader): { readonly continues?: string } {
   const notes = standby?.isOpen === true ? decodeNotes(standby.notes) : null;
   return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
@@ -83,7 +84,7 @@ async function admit(context: StandbyContext, step: StandbyStep, call: ServerCal
   if (!addsData(step) || step.action === "stage") return;
   const { store } = machine;
   let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
-  // This also finds a damaged part, for which the entry would have to wait.
+  // Scanning the items also detects damaged staged data, which would otherwise block the entry when it is applied.
   const counting = everyItem(store, step, (item) => {
     memoryBytes += CHANGE_BYTES + ("key" in item ? item.key.length : 0);
     return true;

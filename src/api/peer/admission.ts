@@ -1,6 +1,6 @@
 /**
- * Adds a server with --auto-join as a learner, at its own request (M7). The server then gets its files by a rejoin, so each volume has
- * an incarnation of its own, and a repeated request is harmless (P18).
+ * Adds a server with --auto-join as a learner, at its own request. The server then gets its files by rejoining, so each
+ * volume has its own incarnation, and a repeated request is harmless.
  */
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -36,7 +36,7 @@ export async function admit(
   call: CallContext,
 ): Promise<void> {
   const { node, members, authenticator } = context;
-  // Without TLS and users, the guard of the port admits every caller.
+  // Require peer credentials explicitly: without TLS and authentication, the port's guard admits every caller.
   if (!authenticator.isFromServer(call))
     throw new RaftKvError(
       "permissionDenied",
@@ -62,7 +62,7 @@ export async function admit(
   });
 }
 
-/** Keeps a wrong address out of the configuration, from which only an operator could remove it. */
+/** Returns why the server at `address` cannot join, or null. Once added, a wrong address could be removed only by an operator. */
 async function whyUnfit({ node, authenticator }: AdmissionContext, address: string): Promise<string | null> {
   if (node.clusterVersion < INCARNATIONS_VERSION) return "the cluster is being upgraded: upgrade all members";
   const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);

@@ -14,8 +14,8 @@ export const HOW_TO_SHARE =
   'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
 
 /**
- * Rejects with GrpcError if authentication would cut one of the `members` off. `mustRespond`: nothing else shows that a voter has the
- * secret.
+ * Rejects with GrpcError if authentication would cut one of the `members` off. With `mustRespond`, an unreachable voter
+ * is an error too, as it may lack the secret.
  */
 export async function checkPeers(
   authenticator: Authenticator,

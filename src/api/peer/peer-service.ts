@@ -78,7 +78,8 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     ReadIndex: async (args, call) => {
       checkRecipient(identity, args);
-      // Servers name their cluster. Release 0.1 checks no version when it joins, but it cannot join without this call.
+      // Reject a too old server here: release 0.1 checks no version when it joins, but needs ReadIndex to join. Only
+      // servers set `clusterId`.
       const refusal =
         args.clusterId === ""
           ? null
@@ -145,7 +146,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
         );
       await requireAtListedAddress(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
-      // An accepted change is the latest configuration at once.
+      // Read the status before awaiting: a configuration takes effect as soon as it is appended.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
       const refusal = changeRefusal(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
@@ -196,7 +197,10 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
   };
 }
 
-/** Keeps a process that this server could not send the log to, such as a copy, from retiring the files of the member (P19). */
+/**
+ * Rejects unless the member's listed address responds. An unreachable process, such as a clone, must not invalidate the
+ * member's files.
+ */
 async function requireAtListedAddress(
   { node, identity, ...caller }: PeerContext,
   id: MemberId,

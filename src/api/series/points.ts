@@ -18,7 +18,7 @@ export function stepFor(rangeMs: number): number {
   return rangeMs <= RECENT_MS ? STEP_MS : MINUTE_MS * Math.ceil(rangeMs / MAX_STEPS / MINUTE_MS);
 }
 
-/** Returns one point for both, with the time of `a`. */
+/** Merges two points into one that has the time of `a`. */
 export function combined(a: SeriesPoint | undefined, b: SeriesPoint): SeriesPoint {
   if (a === undefined) return b;
   return {
@@ -40,7 +40,7 @@ export function combined(a: SeriesPoint | undefined, b: SeriesPoint): SeriesPoin
   };
 }
 
-/** Returns one point for each step that has any, by its start. */
+/** Merges points into intervals of `stepMs`, keyed by start time. Empty intervals are omitted. */
 export function bySteps(points: readonly SeriesPoint[], stepMs: number): ReadonlyMap<number, SeriesPoint> {
   const steps = new Map<number, SeriesPoint>();
   for (const point of points) {

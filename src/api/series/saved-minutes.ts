@@ -13,14 +13,14 @@ import { RecordFile, type RecordFileParts, type Records } from "../journal/recor
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
 import { KEPT_MS, MINUTE_MS, startOf } from "./points.ts";
 
-/** A rewrite needs both sizes on the disk. Together they are below 5 MB. */
+/** Size limits for the file and for the records that a rewrite keeps. A rewrite needs both on disk, together under 5 MB. */
 const MAX_FILE_BYTES = 2_900_000;
 const MAX_KEPT_BYTES = 2_000_000;
-/** The records of a day fit into MAX_KEPT_BYTES. */
+/** The size limit of a record, chosen so that a day's records fit in MAX_KEPT_BYTES. */
 const MAX_RECORD_BYTES = 1360;
-/** The checksum and the newline. */
+/** The overhead per record: its checksum and newline. */
 const FRAMING_BYTES = 10;
-/** A record has the first of these numbers of clients and prefixes with which it fits. */
+/** Row counts as [clients, prefixes]. A record uses the first pair with which it fits in MAX_RECORD_BYTES. */
 const ROWS = [
   [10, 30],
   [6, 20],
@@ -64,7 +64,7 @@ export class SavedMinutes {
     });
   }
 
-  /** "": the file works. Anybody may read this, so only the log has the path and the cause. */
+  /** A warning if the file is failing, otherwise "". It is public, so only the log has the path and the cause. */
   get warning(): string {
     return this.#file.fault === null ? "" : "its file of series is not read or not saved: see its log";
   }
@@ -92,7 +92,7 @@ export class SavedMinutes {
     for (const { point, json } of this.#minutes) {
       const saved = startOf(point.timeMs, MINUTE_MS) === minuteMs ? decodeTables(json) : null;
       if (saved === null) continue;
-      // Watches are no sums, so only those of the first record count.
+      // Watch counts are gauges and must not be summed, so use only those of the first record.
       if (windowMs > 0) clearWatches(saved);
       tables.addRaw(saved);
       windowMs += point.durationMs;

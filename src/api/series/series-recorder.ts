@@ -10,7 +10,7 @@ import { SavedMinutes, type SavedMinutesParts } from "./saved-minutes.ts";
 
 /** A sample is taken this long after the end of its step, when the accounting has ended its second. */
 const DELAY_MS = 10;
-/** Beyond this, the process did not run, and the series have a gap. */
+/** The longest duration of a step. A longer interval means that the process was paused, and leaves a gap in the series. */
 const MAX_STEP_MS = 2 * STEP_MS;
 
 /** Counts since the start of the process, and the present sizes. The histograms are copies. */
@@ -21,7 +21,7 @@ export interface Reading extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memory
 export interface SeriesParts extends SavedMinutesParts {
   readonly timeOfDay: () => number;
   readonly measure: () => Reading;
-  /** null: it is turned off. */
+  /** The member's load accounting, or null if it is disabled. */
   readonly accounting: Pick<Accounting, "collect" | "addWatches"> | null;
 }
 
@@ -71,7 +71,7 @@ export class SeriesRecorder {
     return { nowMs, points: points.toSorted((a, b) => a.timeMs - b.timeMs) };
   }
 
-  /** Of the time before the last start, only minutes are known. */
+  /** Returns points at STEP_MS resolution. Only whole minutes survive a restart, so those are spread evenly. */
   #stepsOf(minutes: readonly SeriesPoint[]): readonly SeriesPoint[] {
     const recentMinutes = new Set(this.#recent.map(({ minuteMs }) => minuteMs));
     const earlier = minutes.filter(({ timeMs }) => !recentMinutes.has(timeMs));
@@ -104,7 +104,7 @@ export class SeriesRecorder {
     const isInterrupted = Math.abs(end.timeMs - start.timeMs - step.durationMs) > STEP_MS / 2;
     const isComplete =
       isLast || isInterrupted || startOf(start.timeMs, MINUTE_MS) !== startOf(end.timeMs, MINUTE_MS);
-    // The load just before a crash matters most. An idle member writes only once a minute.
+    // Save every busy step, because the load just before a crash matters most. An idle member saves once a minute.
     const isBusy = step.calls + step.fsyncs > 0 || this.#tables.total.cost > costBefore;
     if (isComplete || isBusy) this.minutes.saveLast();
     if (isComplete) [this.#minute, this.#tables] = [undefined, new LoadTables()];

@@ -31,9 +31,9 @@ export interface AuthContext extends EtcdContext {
   readonly checkPeers: () => Promise<void>;
 }
 
-/** Names are in tokens, which are headers of calls. */
+/** Names are limited because tokens contain them, and tokens are sent as HTTP headers. */
 const MAX_NAME_BYTES = 256;
-/** Logins wait in memory for seconds, and anybody can send them. */
+/** Passwords are limited because logins are unauthenticated, and can stay queued in memory for seconds. */
 export const MAX_PASSWORD_BYTES = 1024;
 /** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
 const MAX_BCRYPT_COST = 16;
@@ -45,7 +45,7 @@ function checkName({ name, user, role }: Named): void {
   if (textOf(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
-/** The first of these fields that a request has is its subject. */
+/** A request about a user or role. The first of these fields that is present names it. */
 type Named = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
 /** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
@@ -57,12 +57,13 @@ function changing<Request extends Named>(
   const { access } = context;
   return serveUnary(context, rpc, async (request, call, bytes) => {
     checkName(request);
-    // The rights come first, so that other callers cannot keep this server busy with hashes.
+    // Check permissions first, so that unauthorised callers cannot keep this server busy hashing passwords.
     await access.ready(call, NO_PERMISSIONS);
     const content = { kind: "auth", change: await changeOf(request) } as const;
     keepAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
-    // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
+    // Wait until the users are on disk. Otherwise a power failure could leave StartRaft open after authentication was
+    // enabled.
     await access.saved(context.usersSaved());
     return response;
   });
@@ -185,7 +186,10 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   ];
 }
 
-/** `hashed` counts only without a password. Returns null if both are empty: the user cannot log in with a password. */
+/**
+ * Returns the hash of `password`, or else the client's `hashed`. Returns null if both are empty, which disables
+ * password login.
+ */
 async function hashOf(
   password: ByteString,
   hashed: ByteString,

@@ -60,7 +60,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       return respond([alarm]);
     }
     rights.check(call, NO_PERMISSIONS);
-    // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
+    // Fail while stalled: "etcdctl endpoint health" relies on this call, which etcd sends through the Raft log.
     if (node.health.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { diskFull } = node.status();
@@ -77,7 +77,7 @@ export function alarmText(members: MemberIds, alarm: Alarm): string {
   return `${memberId === 0n ? "" : `memberID:${memberId} `}alarm:${TYPES[alarm.type] ?? alarm.type}`;
 }
 
-/** As at etcd, an alarm can have an id that no member has. That one stays as it is, here and in `shownMember`. */
+/** Converts an alarm's etcd member id to the form stored in the log. An unknown id, which etcd allows, is left unchanged. */
 function asLogged(members: MemberIds, alarm: Alarm): Alarm {
   const id = members.serverIdOf(BigInt(alarm.member));
   return id === null ? alarm : { ...alarm, member: alarmMemberOf(id) };

@@ -18,14 +18,14 @@ import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
-/** A busy server must not be taken for a free address. etcdctl waits five seconds for the whole change. */
+/** The timeout for probing a peer address. A busy server must have time to reply, but etcdctl waits only 5 s in total. */
 const PROBE_TIMEOUT_MS = 2000;
 const PROBE_PAUSE_MS = 300;
-/** A removed member needs about a second to notice its removal and stop. */
+/** An occupied address is probed this many times, because a removed member needs about a second to stop. */
 const MAX_PROBES = 8;
 const MAX_PEER_URLS = 16;
 
-/** etcd answers this one without a header. */
+/** The MoveLeader response. etcd sends it without a header. */
 const NO_FIELDS = Buffer.alloc(0);
 
 interface ChangeContext extends ClusterContext {
@@ -106,7 +106,7 @@ const update: Change = async (context, request) => {
     await requireFreeAddress(context, id, address);
     await commit(context, { kind: "move", id, address });
   }
-  // A move has its own event.
+  // Omit the author after an address change, which has already produced an audit event.
   await record(context, id, { peerUrls }, member.address === address ? context.author : undefined);
   return { members: memberFields(context.members) };
 };

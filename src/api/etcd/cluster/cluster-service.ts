@@ -1,4 +1,4 @@
-/** What etcd's clients ask about the cluster: its members, and the state of one. */
+/** etcd's MemberList, Status and Defragment calls, and the gRPC health check. */
 import type { Capacity } from "../../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
@@ -14,7 +14,7 @@ import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 
-/** etcdctl waits for 5 s. */
+/** The longest that Defragment waits. It is below etcdctl's timeout of 5 s. */
 const MAX_DEFRAGMENT_MS = 3000;
 const DEFRAGMENT_POLL_MS = 100;
 
@@ -60,14 +60,15 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
       isLearner,
       storageVersion: ETCD_VERSION,
       dbSizeQuota: capacity.quotaBytes,
-      // etcd always sends it.
+      // etcd sends this field even when it is empty.
       downgradeInfo: {},
     });
   };
 
   const deadBytes = (): number => machine.store.usage.fileBytes - machine.store.usage.liveBytes;
 
-  // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
+  // Disk space is reclaimed automatically. Defragment only waits for that, so that a NOSPACE alarm disarmed next stays
+  // off.
   const defragment: Handler = async (_, call) => {
     rights.check(call, NO_PERMISSIONS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
@@ -88,7 +89,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   return [
     serveUnary(context, RPC.Cluster.MemberList, memberList),
     serveUnary(context, RPC.Maintenance.Status, status),
-    // etcd answers this one without a header.
+    // etcd's Defragment response has no header.
     serveUnary(context, RPC.Maintenance.Defragment, defragment),
     ...healthService(isServing, context.queue),
   ];

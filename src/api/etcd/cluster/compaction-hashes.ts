@@ -18,7 +18,7 @@ import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 const KEPT_COMPACTIONS = 10;
 const KEPT_ANSWERS = 1024;
 
-/** A store up to this size is hashed at each compaction of a client. */
+/** A store up to this size is hashed whenever a client requests a compaction. */
 const SMALL_STORE_BYTES = 16 * 1024 * 1024;
 
 export interface RevisionHash {
@@ -28,14 +28,14 @@ export interface RevisionHash {
 
 class StoreHashes {
   readonly answers = new FifoMap<RevisionHash, Revision>(KEPT_ANSWERS);
-  /** null: the hash could not be computed. */
+  /** The hashes of recently compacted revisions. A hash is null if it could not be computed. */
   readonly compactions = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
 }
 
 export class CompactionHashes {
   readonly #machine: StateReader;
   readonly #queue: TurnQueue;
-  /** The load of a standby replaces the store with one that can have another history. */
+  /** Hashes are kept per store, because a standby that loads its source gets a new store with a different history. */
   readonly #byStore = new WeakMap<StoreReader, StoreHashes>();
   #isStopped = false;
 
@@ -66,12 +66,12 @@ export class CompactionHashes {
       void compactions.set(revision, this.#compute(revision));
   }
 
-  /** Called before the files of the store are closed. */
+  /** Abandons running hash computations. Call it before the store's files are closed. */
   stop(): void {
     this.#isStopped = true;
   }
 
-  /** Gives up at a damaged value: waiting for a copy would keep the compacted versions. */
+  /** Hashes a revision. Returns null at a damaged value, because waiting for its repair would pin the compacted versions. */
   async #compute(revision: Revision): Promise<RevisionHash | null> {
     const { store } = this.#machine;
     const { compactedRevision } = store;

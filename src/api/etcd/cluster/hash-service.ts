@@ -79,7 +79,7 @@ function hashKv(
     const found = earlier === undefined ? await compute() : ((await earlier) ?? (await compute()));
     const fields = {
       hash: found.hash,
-      // Before the first compaction it is -1.
+      // etcd reports -1 before the first compaction.
       compact_revision: found.compactedRevision || -1,
       hash_revision: revision,
     };

@@ -13,15 +13,15 @@ import { decoded } from "../../../net/requests/request-cursor.ts";
 const SERVICE_FIELD = 1;
 const STATUS_FIELD = 1;
 
-/** ServingStatus. */
+/** Values of the enum ServingStatus. */
 const SERVING = 1;
 const NOT_SERVING = 2;
 const SERVICE_UNKNOWN = 3;
 
-/** How often the status is looked at while anybody watches it. */
+/** How often the health status is polled while a Watch stream is open. */
 const POLL_MS = 500;
 
-/** Must not reject. */
+/** Resolves to whether the server is healthy. Must not reject. */
 type IsServing = () => Promise<boolean>;
 
 export function healthService(isServing: IsServing, queue: TurnQueue): readonly ServedMethod[] {
@@ -34,7 +34,7 @@ export function healthService(isServing: IsServing, queue: TurnQueue): readonly 
 
 export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMethod {
   const status = async (): Promise<number> => ((await isServing()) ? SERVING : NOT_SERVING);
-  /** What each stream was told last. They share one timer. */
+  /** The status last sent on each stream. All streams share one poll timer. */
   const watchers = new Map<ServerStream, number>();
   let isPolling = false;
   const poll = async (): Promise<void> => {

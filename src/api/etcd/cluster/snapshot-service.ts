@@ -29,11 +29,11 @@ import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import type { ServedMethod } from "../../calls/pipeline.ts";
 
-/** Enough for an election. */
+/** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_MS = 2000;
 /** How long a member that has a leader may take to catch up. */
 const CATCH_UP_MS = 7000;
-/** A client that does not read keeps the history from being freed (W8). */
+/** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_MS = 5 * 60_000;
 /** While the store is only near a limit, a backup goes on if its client has taken a chunk within this time. */
 const PROGRESS_MS = 2000;
@@ -96,7 +96,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   }
 }
 
-/** After a damaged value, makes the same file again, and skips what was sent. */
+/** Yields the file's chunks. After a damaged value, generates the file again and skips the bytes already sent. */
 function* patientChunks(
   begin: () => Iterable<FileChunk | null>,
 ): Generator<FileChunk | DamagedValue | null, void, void> {
@@ -141,7 +141,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
   }
 }
 
-/** Waits until the state is between two entries. */
+/** Pins the state for a snapshot, as soon as no log entry is partly applied. */
 async function freeze(
   context: SnapshotContext,
   giveWay: GiveWay,

@@ -1,4 +1,7 @@
-/** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
+/**
+ * Estimates the size of responses that are built before the client can receive them, to limit how many such calls run
+ * at once.
+ */
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
@@ -7,18 +10,18 @@ import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/request
 import type { Declaration } from "../../../net/declaration.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 
-/** So 128 are served for a connection, and 256 for all. */
+/** The memory reserved for a possibly large response. It allows 128 concurrent calls per connection, and 256 in total. */
 const EXPECTED_BYTES = 28 * 1024;
 
-/** An answer up to this size needs no room of its own: the room for serving its call covers it, or nearly. */
+/** A response up to this size reserves no extra memory: the call's base reservation roughly covers it. */
 export const UNCLAIMED_BYTES = 32 * 1024;
 
-/** The method checks the size, by the limit that is configured. */
+/** No size limit applies here, because the handler checks the configured one. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
 const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
 
-/** Returns null for a call that never returns values. The function throws GrpcError for a malformed request. */
+/** Returns a method's size estimator, which throws GrpcError for a malformed request; null if the method returns no values. */
 export function answerSizeOf({ path, largeAnswer }: Declaration): AnswerSize | null {
   if (largeAnswer) return MAY_BE_LARGE;
   const field = PREV_KV[path];

@@ -117,7 +117,7 @@ function* piecesAfterWrite({ pieces }: LongMessage): Generator<Uint8Array> {
   }
 }
 
-/** The write has taken effect, and clients take DATA_LOSS for a refusal (C8). */
+/** Rethrows DATA_LOSS as UNAVAILABLE. The write has been applied, and clients would read DATA_LOSS as "not applied". */
 function failAfterWrite(error: unknown): never {
   if (!(error instanceof GrpcError) || error.status !== STATUS.dataLoss) throw error;
   const trailers = [new HeaderField(DATA_LOSS_TRAILER, "1")];
@@ -129,7 +129,7 @@ function failAfterWrite(error: unknown): never {
   );
 }
 
-/** Resolves to the response. Pins a revision until nothing more is read for it. */
+/** Builds a response, and pins `revision` against compaction until all its values have been read. */
 async function pinned(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
@@ -150,7 +150,7 @@ async function pinned(
   }
 }
 
-/** Answers a range, or a transaction that only reads, by the state at `repeated`; 0: the present one. */
+/** Serves a range or a read-only transaction at the revision `repeated`, or at the current revision if that is 0. */
 function read(
   context: EtcdContext,
   call: ServerCall,
@@ -179,7 +179,7 @@ function read(
   return pinned(context, call, oldest, steps(), true);
 }
 
-/** Most puts have no options. Their short form halves the time to apply them. */
+/** Returns the log command for a put. A put without options uses a compact form that applies twice as fast. */
 function commandOf(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
   const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
@@ -187,7 +187,7 @@ function commandOf(operation: PutOperation): CommandContent {
   return typeof value === "string" ? { kind: "put", key, value } : new ViewedPut(key, value, null, null);
 }
 
-/** A transaction that only reads is not written to the log. */
+/** Validates and serves a Txn call. A read-only transaction bypasses the Raft log. */
 function transaction(
   context: EtcdContext,
   operation: Transaction,
@@ -204,18 +204,18 @@ function transaction(
     : serveTransaction(context, call, request, operation);
 }
 
-/** Resolves when the limits of a transaction may be checked. */
+/** Checks the caller's permissions, which must happen before the transaction's limits are checked. */
 async function admitTransaction(
   context: EtcdContext,
   call: ServerCall,
   operation: Transaction,
 ): Promise<void> {
-  // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
+  // A limit error reveals how many keys a range has, from which an unauthorised caller could infer their names.
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
   try {
     context.rights.check(call, needs);
   } catch {
-    // This server may not know yet that the right was granted.
+    // Catch up and check again: this member may not have applied the permission's grant yet.
     await context.access.ready(call, needs);
   }
 }
@@ -286,11 +286,11 @@ function answerRange(
 ): ReturnType<Handler> | null {
   const { machine, headers } = context;
   if (!operation.serializable) requireOpen(context);
-  // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
+  // Fast path for a single key, the most common range. Reading and encoding it in steps would add 2 µs.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
   if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
   try {
-    // Through a promise, the answer would wait for those of all reads that were confirmed with it.
+    // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
     call.reply(headers.response(found.revision, (out) => writeResult(out, found)));
   } catch (error) {
     if (error instanceof DamagedValue) return read(context, call, operation);
@@ -300,7 +300,7 @@ function answerRange(
   return null;
 }
 
-/** True without operations, too: then etcd compares with the state of the server, which may be out of date. */
+/** Returns whether a transaction may read stale state. As in etcd, that includes a transaction without operations. */
 function isSerializable({ success, failure }: Transaction): boolean {
   return [...success, ...failure].every((operation) => operation.kind === "range" && operation.serializable);
 }

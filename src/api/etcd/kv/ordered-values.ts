@@ -1,6 +1,7 @@
 /**
- * An entry that orders values cannot be applied if one of them is lost, and would hold up all later ones (G11). So they are read
- * before it is proposed. The same goes for a put that keeps a value whose file is unreadable.
+ * Reads the values that an operation sorts or compares by order, before it is proposed. If such a value is lost, the
+ * entry cannot be applied and blocks all later entries. A put with `ignore_value` is checked too, because the old
+ * value's file may be unreadable.
  */
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -17,7 +18,7 @@ export function ordersValues(operation: Operation): boolean {
   return compare.some(isOrdering) || success.some(ordersValues) || failure.some(ordersValues);
 }
 
-/** Reads each value that a put keeps. */
+/** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
 export function keepsDamagedValue(machine: StateReader, operation: Operation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
@@ -32,7 +33,7 @@ export function keepsDamagedValue(machine: StateReader, operation: Operation): b
   }
 }
 
-/** Throws DamagedValue if one is lost. */
+/** Reads every value that the operation sorts, compares by order or keeps. Throws DamagedValue if an ordered value is lost. */
 export function* readOrdered(machine: StateReader, operation: Operation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* readAll(machine, operation.range, operation.revision);

@@ -22,7 +22,7 @@ import { type RequiredPermission, permissionsOfOperation } from "../../../engine
 /** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
 export const FIRST_CHUNK_KEYS = 10;
 export const MAX_CHUNK_KEYS = 2048;
-/** Of the keys and values of a chunk, unless it has only one. */
+/** The maximum size of the keys and values in a chunk. A single larger key-value pair gets a chunk of its own. */
 export const CHUNK_BYTES = 1024 * 1024;
 
 /** Throws GrpcError if the request asks for what a stream cannot do. */
@@ -96,7 +96,7 @@ async function sendChunks(
   }
 }
 
-/** A sort target without an order sorts ascending, as in Range. That needs all versions before the first chunk. */
+/** Streams a range whose sort target is not the key. It sorts ascending, as Range does, so all versions are read first. */
 async function sendSorted(
   { queue, headers }: EtcdContext,
   stream: ServerStream,
@@ -124,7 +124,7 @@ async function sendSorted(
   for (let maxKeys = FIRST_CHUNK_KEYS; ; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     await queue.run(() => {}, stream.call.connection);
     const isLast = await inSteps(queue, stream.call, sendChunk(maxKeys), pin);
-    // The last chunk, too, reads its values under the pin while it is sent.
+    // Wait after the last chunk too: its values are read while it is sent, so the pin must still be held.
     await stream.room();
     if (isLast) return;
   }

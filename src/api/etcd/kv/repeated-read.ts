@@ -1,4 +1,4 @@
-/** Lets a frontend get the same answer from another server, when it has passed on the beginning of a long one. */
+/** Rewrites a read to a fixed revision, so that a frontend can resume a partly forwarded response from another member. */
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
@@ -6,15 +6,15 @@ import { RANGE_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 
-/** Returns a read as it is repeated. `revision` is in the header of its first answer. */
+/** Returns the request rewritten to read at `revision`, which comes from the header of the first response. */
 export type Repeat = (request: Buffer, revision: Revision) => Buffer;
 
-/** Our own field of TxnRequest, far from etcd's: the revision at which a transaction that only reads compares and reads. */
+/** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */
 const READ_AT = 1000;
 
 export function repeatedRange(request: Buffer, revision: Revision): Buffer {
   if (decoded(request, decodeRange).revision > 0) return request;
-  // Of a field that occurs twice, the last one counts.
+  // Appending overrides the revision, because protobuf uses the last occurrence of a field.
   return Buffer.concat([request, encodeMessage([[RANGE_REQUEST.revision, revision]])]);
 }
 

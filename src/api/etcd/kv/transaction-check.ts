@@ -11,14 +11,14 @@ import {
 } from "../../../net/requests/request-limits.ts";
 
 /**
- * How often a transaction can scan the same key: as often as one without inner transactions can. Later writes wait meanwhile,
- * and again at the next start.
+ * Returns how often a transaction may scan one key: as often as a transaction without nesting could. Scans block later
+ * writes, and are repeated when the log is replayed.
  */
 export function maxScansOf({ maxOperations }: RequestLimits): number {
   return 3 * Math.max(maxOperations, DEFAULT_REQUEST_LIMITS.maxOperations);
 }
 
-/** Refuses a transaction that may change a key twice. Deleting it twice is no change. Throws GrpcError. */
+/** Throws GrpcError if a transaction has too many operations or may modify a key twice. Deleting a key twice is allowed. */
 export function checkChanges(
   { success, failure }: Transaction,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
@@ -118,7 +118,7 @@ interface RankRange {
 }
 
 interface Changes {
-  /** Distinct, and in order. */
+  /** The ranks of the keys that are put, sorted and without duplicates. */
   readonly puts: readonly number[];
   readonly deletes: readonly RankRange[];
 }
@@ -158,7 +158,7 @@ function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
     case "range":
       return { puts: [], deletes: [] };
     case "transaction": {
-      // Only one of the branches is done, so that both may change a key.
+      // Only one branch runs, so both branches may modify the same key.
       const [success, failure] = [changesOf(operation.success, rankOf), changesOf(operation.failure, rankOf)];
       return {
         puts: [...new Set([...success.puts, ...failure.puts])].toSorted((a, b) => a - b),

@@ -6,8 +6,8 @@ import type { EtcdContext } from "../context.ts";
 const MAX_ID = 2n ** 63n - 1n;
 
 /**
- * Grants a lease, with a random id unless the client has chosen one (B1). Resolves to a LeaseGrantResponse. Only the id in there
- * counts: a call that a frontend repeats gets that of its first attempt. Rejects with GrpcError.
+ * Grants a lease, with a random id unless the client chose one. Resolves to a LeaseGrantResponse, or rejects with
+ * GrpcError. Use the id in that response: a call retried by a frontend gets the id of its first attempt.
  */
 export function grantLease(
   { access, newSecret }: EtcdContext,

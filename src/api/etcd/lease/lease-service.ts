@@ -1,4 +1,4 @@
-/** The service Lease of etcd. Only the leader counts the time of leases, so other members ask it. */
+/** etcd's Lease service. Only the leader tracks lease expiry, so followers forward renewals and TTL queries to it. */
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
@@ -27,13 +27,14 @@ import { type RequiredPermission, writingKeysOf } from "../../../engine/kv/auth/
 const MIN_TTL_SECONDS = 2;
 const MAX_TTL_SECONDS = 9_000_000_000;
 
-/** The answer of a leader that could not undo the saved TTL of a lease, mostly because it leads no more. */
+/** The reply that asks for a retry: the leader could not reset a lease's checkpointed TTL, usually because it stepped down. */
 const ASK_AGAIN = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-// A member of an earlier release passes a request on as it is, and has checked the rights for the first value of each field.
+// Read the first occurrence of each field: an older member checks permissions for that one and forwards the request
+// unchanged.
 const askedId = fieldIn("LeaseTimeToLiveRequest", "ID");
 const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys");
 
@@ -50,7 +51,7 @@ export function leaseService(context: EtcdContext): readonly ServedMethod[] {
 function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
   return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
-      // As in etcd, a caller without a valid token learns of that first.
+      // As in etcd, an invalid token is reported before an invalid TTL.
       await context.access.ready(call, NO_PERMISSIONS);
       throw etcdError("too large lease TTL");
     }
@@ -97,14 +98,15 @@ function timeToLive({
   };
 }
 
-/** Needs no quorum, as in etcd. */
+/** Returns the LeaseLeases handler. As in etcd, it reads local state and needs no quorum. */
 function leases({ machine, headers, access, queue, rights }: EtcdContext): Handler {
   return async (_, call) => {
     function* needs(): Generator<RequiredPermission> {
       for (const { keys } of machine.store.leases.all()) yield* reading(keys);
     }
     if (rights.isEnabled) await access.resumed(call);
-    // While a long entry is applied, leases have lost a part of their keys. A linearizable read comes between two entries.
+    // A partly applied entry may have detached some keys from their leases, so the permission check then uses a
+    // linearizable read.
     await (rights.isEnabled && machine.isApplying ? access.ready(call, needs) : access.local(call, needs));
     const header = headers.field(machine.revision);
     const all = machine.store.leases;
@@ -133,7 +135,10 @@ function* fieldsInSteps<T>(
   return [...pieces, encode(some)];
 }
 
-/** The question to the leader is a LeaseKeepAliveRequest for each lease, one after the other. Its answer has their responses. */
+/**
+ * Returns the LeaseKeepAlive method. Renewals go to the leader as concatenated LeaseKeepAliveRequests, and the reply
+ * concatenates their responses.
+ */
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
   const answer: Answerer = (leaderRequest) => {
@@ -153,7 +158,7 @@ function keepAlive(context: EtcdContext): Method {
     if (undoings.length === 0) return fields;
     return Promise.all(undoings).then((areDone) => (areDone.includes(false) ? ASK_AGAIN : fields));
   };
-  // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
+  // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
   const urgency: Urgency = {
     arrived: (leaderRequest) => leaseClock.extend(renewedIds(leaderRequest)),
     needsApplied: (leaderRequest) => !leaseClock.areSettled(renewedIds(leaderRequest)),
@@ -167,7 +172,7 @@ function keepAlive(context: EtcdContext): Method {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
-      // The lease 0 does not exist, and its answer has no fields either.
+      // An empty reply means ASK_AGAIN, except for lease 0, whose request and response both encode as empty.
       if (fields.length > 0 || leaderRequest.length === 0) return timesIn(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
@@ -224,7 +229,7 @@ function decodeIds(cursor: MessageCursor): LeaseId[] {
   return ids;
 }
 
-/** A malformed question of another member names no lease here, and gets its error with the answer. */
+/** Returns the lease ids in a forwarded request, or none if it is malformed. The handler reports that error later. */
 function renewedIds(leaderRequest: Buffer): readonly LeaseId[] {
   try {
     return decoded(leaderRequest, decodeIds);

@@ -1,20 +1,22 @@
 /**
- * Lets renewals that no caller waits for leave together, so that they share one write to the leader or one round of heartbeats.
- * Clients send most renewals in the background, long before their leases end. Those of one stream also share one question.
+ * Batches background lease renewals, so that they share one network write to the leader or one heartbeat round. Clients
+ * send most renewals long before the lease expires. The renewals of one stream also share one request.
  *
- * A caller does wait for the first renewal of a stream, and for those that it sends one after the other.
+ * A renewal is sent at once if its caller seems to wait for it: the first of a stream, and those sent back to back.
+ *
+ * Example: a batch leaves at 0 ms. Background renewals that arrive at 5, 10 and 20 ms leave together at 25 ms.
  */
 import type { LeaseId } from "../../../engine/kv/key-version.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
 
-/** The least time between two gatherings. */
+/** The minimum interval between two batches. */
 const GATHER_MS = 25;
 
-/** A renewal that follows the last answer within this time has waited for it. */
+/** A renewal that arrives this soon after the previous response is assumed to come from a waiting caller. */
 const CHAINED_MS = 100;
 
 export interface Renewer {
-  /** Resolves to the new time of each lease, in seconds. */
+  /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
   /** Returns false for a renewal that could delay others, or fail them. */
   mayShare(id: LeaseId): boolean;
@@ -34,7 +36,7 @@ export class RenewalGathering {
     this.#clock = clock;
   }
 
-  /** Returns a function that renews a lease for one stream, and resolves to what `answer` makes of its time. */
+  /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
   of({ renew, mayShare }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
     const clock = this.#clock;
     let inFlight = 0;

@@ -84,7 +84,7 @@ function observe(context: EtcdContext): ServedMethod {
     const forget = rights.onChange(() => {
       const refusal = rights.refusalOf(holder, needs);
       if (refusal === null) return;
-      // At once: the changes that were applied in the same turn come next.
+      // Close synchronously, or changes applied in the same turn would still reach the now unauthorised client.
       observer.close();
       loss.reject(refusal);
     });
@@ -103,9 +103,9 @@ class Observer implements WatchReceiver {
   readonly #stream: ServerStream;
   readonly #range: KeyRange;
   #watch: RangeWatch | null = null;
-  /** What the client knows. */
+  /** The election leader last sent to the client. */
   #leader: Leader | null = null;
-  /** Resolves when the client was told of all changes so far; null: it was. */
+  /** Resolves when all changes so far have been sent to the client. null if none is pending. */
   #telling: Promise<void> | null = null;
   #isClosed = false;
 
@@ -115,7 +115,7 @@ class Observer implements WatchReceiver {
     this.#range = range;
   }
 
-  /** Begins with the present leader. */
+  /** Sends the current election leader, then watches for changes. */
   start(): void {
     const { hub } = this.#context;
     const { store } = hub;
@@ -135,7 +135,7 @@ class Observer implements WatchReceiver {
   }
 
   whenDrained(action: () => void): void {
-    // When the client is gone, the watch is closed.
+    // A rejection means that the client has disconnected. It can be ignored, because the watch is then closed.
     Promise.resolve(this.#telling)
       .then(() => this.#stream.room())
       .then(
@@ -150,12 +150,12 @@ class Observer implements WatchReceiver {
 
   caughtUp(): void {}
 
-  /** The client reads so slowly that leaders were forgotten. It continues with the present one. */
+  /** Restarts from the current leader, after compaction has removed changes that a slow client had not read yet. */
   compacted(): void {
     this.whenDrained(() => (this.#isClosed ? undefined : this.start()));
   }
 
-  /** Takes the steps under a pin. Most have only one, which is taken at once. */
+  /** Runs the first step of `work` at once, which is usually all. Further steps run in later turns with `revision` pinned. */
   #run(store: StoreReader, revision: Revision, work: Steps<void>): void {
     const steps = this.#untilDamage(work);
     if (steps.next().done === true) return;
@@ -180,7 +180,7 @@ class Observer implements WatchReceiver {
     }
   }
 
-  /** While there is a leader, only a change of its key matters: all new keys are younger. */
+  /** Reports leader changes. While there is a leader only its own key matters, because new keys queue behind it. */
   *#follow(changes: ChangeList): Steps<void> {
     const { store } = changes;
     const pace = new Pace(store.stepKeys);

@@ -1,6 +1,9 @@
 /**
- * Queues of clients for a lock or for the leadership of an election. Each client has a key under "<name>/" that its lease
- * deletes. The oldest key has its turn.
+ * Wait queues for locks and elections. Each client has a key under "<name>/", attached to its lease. The key with the
+ * lowest create revision holds the lock or the leadership.
+ *
+ * Example: keys were created at revisions 5, 8 and 9. Key 5 holds the lock, 8 watches 5, and 9 watches 8. Deleting key
+ * 5 wakes only the client of key 8.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
@@ -31,18 +34,18 @@ import { keyInQueue, queueOf } from "../../../net/requests/etcd-requests.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 import { CLIENT_CALL } from "../../../net/wire/client-call.ts";
 
-/** Of a lease that is granted because the client named none. */
+/** The TTL of the lease that is granted when the client supplies none. */
 export const NEW_LEASE_SECONDS = 60;
-/** Metadata of a frontend, which calls again when its connection is lost. Meanwhile the client must keep its place. */
+/** Metadata by which a frontend promises to retry after a lost connection, so that its client stays in the queue. */
 export const CALLS_AGAIN = "raftkv-calls-again";
 
-/** What the server does by itself. */
+/** The caller for operations that the server performs on its own behalf. */
 const ITSELF: Caller = { connection: null, header: () => null, remainingMs: null, record: new CallRecord() };
 
-/** Writes that the client may not live to see have no deadline. If they were cut short, its key would block the others. */
+/** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
 function withoutDeadline({ call }: ServerStream): Caller {
   const { connection, record } = call;
-  // One call of a frontend becomes several writes here.
+  // Hide the call's retry ids: it causes several writes here, which must not be deduplicated as one.
   const header = (name: string): string | null =>
     name === ROUTED_CALL || name === CLIENT_CALL ? null : call.header(name);
   return { connection, header, record, remainingMs: null };
@@ -52,11 +55,11 @@ export interface Place {
   readonly key: ByteString;
   readonly createRevision: Revision;
   readonly lease: LeaseId;
-  /** Of the store, when the call had entered the queue. */
+  /** The store's revision right after the call joined the queue. */
   readonly enteredRevision: Revision;
 }
 
-/** Serves one request, for as long as it takes. Only streams learn that their client has given up. */
+/** Serves a unary call that may block indefinitely. It runs as a stream, because only streams are notified of cancellation. */
 export function waiting<Request>(
   context: EtcdContext,
   rpc: Declaration<Request>,
@@ -69,8 +72,8 @@ export function waiting<Request>(
 }
 
 /**
- * Resolves when it is the client's turn, and to null if its lease has ended. A client that gives up loses its place. Rejects
- * with GrpcError.
+ * Joins the queue, and resolves when the client is first, or to null if its lease has ended. Cancelling the call leaves
+ * the queue. Rejects with GrpcError.
  */
 export async function takeTurn(
   context: EtcdContext,
@@ -87,7 +90,7 @@ export async function takeTurn(
   const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
   let createRevision: Revision | undefined;
   for (;;) {
-    // A server that is behind does not know yet that the client's lease has ended.
+    // Catch up first: a lagging member may not have applied the expiry of the client's lease.
     await access.ready(ITSELF, NO_PERMISSIONS);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
@@ -118,7 +121,7 @@ function callsAgain({ call }: ServerStream): boolean {
   return call.isLost && call.header(CALLS_AGAIN) !== null;
 }
 
-/** Returns the transaction that gives a client its place, unless it has one. Then only the value changes. */
+/** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
 function entering(key: ByteString, value: ByteString, lease: LeaseId): Transaction {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
   const range = singleKey(key);
@@ -128,7 +131,7 @@ function entering(key: ByteString, value: ByteString, lease: LeaseId): Transacti
   return { kind: "transaction", compare: [isNew], success: [put], failure: [change] };
 }
 
-/** Returns the transaction with which a client gives up its place, or its turn. */
+/** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
 export function leaving(key: ByteString, createRevision: Revision): Transaction {
   const range = singleKey(key);
   return {
@@ -184,7 +187,7 @@ export async function transact(
   const cursor = new MessageCursor(encodeOperation(transaction));
   cursor.nextTag();
   const request = cursor.view();
-  // Servers stop at an entry of the log that they cannot decode: one without a key, for example.
+  // Decode the request to validate it. An undecodable log entry, such as one without a key, would stop every member.
   const operation = decoded(request, (fields) => decodeTransaction(fields));
   return access.write(caller, { kind: "operation", operation });
 }

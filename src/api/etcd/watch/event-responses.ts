@@ -16,7 +16,7 @@ import {
   type WatchId,
 } from "./watch-messages.ts";
 
-/** How many encoded pieces are kept for other watches, and how much they may take. */
+/** The count and size limits for the cache of encoded chunks that watches share. */
 const KEPT_PIECES = 16;
 const KEPT_BYTES = 8 * 1024 * 1024;
 
@@ -27,11 +27,11 @@ interface Piece {
   bytes: number;
 }
 
-/** The events that some watches want of a list of changes. */
+/** The events of a change list that pass a watch's filters. Watches with the same options share one. */
 export class Selection {
   readonly pieces: Piece[] = [];
   bytes = 0;
-  /** null: the versions that the changes have replaced are not wanted. */
+  /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
   readonly #former: VersionView | null;
   readonly #pieceBytes: number;
   #steps: Steps<void> | null;
@@ -60,7 +60,7 @@ export class Selection {
     if (error.search === "lost") this.#lost = error;
   }
 
-  /** The next call overwrites the result. */
+  /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
   formerOf(changes: ChangeList, change: ShownVersion): ShownVersion | null {
     return this.#shown(this.#former === null ? null : changes.formerIdOf(change));
   }
@@ -98,21 +98,21 @@ export class Selection {
 }
 
 /**
- * Encodes the events of all watches. Many get the same changes, whose values are read straight into
- * pieces, which are shared by all watches that want the same events and take them at about the same time.
+ * Encodes the events of all watches. Values are read straight into chunks, and watches that receive the same events at
+ * about the same time share those chunks.
  */
 export class EventResponses {
   readonly #headers: ResponseHeaders;
   readonly #fragmentBytes: number;
   #changes: ChangeList | null = null;
-  /** Of `#changes`, by `kindOf`. */
+  /** The cached selections from `#changes`, keyed by watch options (`kindOf`). */
   readonly #selections = new Map<number, Selection>();
-  /** Oldest first. No Map: see remove.ts. */
+  /** Recently encoded chunks, oldest first. remove.ts explains why this is an array and not a Map. */
   readonly #encoded: { readonly number: number; readonly bytes: Buffer }[] = [];
   #encodedBytes = 0;
   #pieces = 0;
 
-  /** `fragmentBytes`: the size at which a response is split, if the client allows that. A piece has half of it. */
+  /** `fragmentBytes`: the size at which a response is split, if the client allows that. A chunk is half that size. */
   constructor(headers: ResponseHeaders, fragmentBytes: number) {
     this.#fragmentBytes = fragmentBytes;
     this.#headers = headers;
@@ -129,7 +129,7 @@ export class EventResponses {
     return selection;
   }
 
-  /** Returns the responses with the events of a measured selection. Values are read when their piece is taken. */
+  /** Returns the responses with the events of a measured selection. Values are read when their chunk is sent. */
   messages(
     selection: Selection,
     watchId: WatchId,
@@ -139,7 +139,7 @@ export class EventResponses {
     const header = this.#headers.field(revision);
     const messages: LongMessage[] = [];
     let [first, bytes] = [0, 0];
-    // One for all pieces, because a piece may be too short to notice a slow disk (E14).
+    // All chunks share one time budget, because a single chunk may be too short to reveal a slow disk.
     let pace: Pace | undefined;
     for (const [at, piece] of selection.pieces.entries()) {
       bytes += piece.bytes;

@@ -16,7 +16,7 @@ import type { WatchCreation, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
-/** So many lists of changes may wait in the outbox for one watch. With more, it falls behind and shares no encoding. */
+/** The most change lists that one watch may queue. Beyond that it becomes a lagging watch, and shares no encoded chunks. */
 const MAX_WAITING = 4;
 
 /** What the watches of a stream have in common. */
@@ -28,24 +28,24 @@ export interface WatchOwner {
   readonly finished?: StreamSteps | undefined;
   /** The watch has ended because the changes that it needs next were compacted. */
   compacted(watchId: WatchId, compactRevision: Revision): void;
-  /** Events in the outbox were dropped, so the progress notices behind them are not true. */
+  /** Called when queued events were dropped, which invalidates the progress notifications queued after them. */
   dropped(): void;
   /** Ends the stream. */
   fail(error: GrpcError): void;
 }
 
-/** The client's side of a watch. */
+/** One watch on a gRPC stream. It turns the changes in its range into responses. */
 export class StreamWatch implements WatchReceiver {
   readonly #owner: WatchOwner;
   readonly #id: WatchId;
   readonly #creation: WatchCreation;
   readonly #watch: RangeWatch;
-  /** Since the last time that progress was due. */
+  /** Whether events were sent since the last progress interval. */
   #hasSent = false;
   #waiting = 0;
-  /** The changes in the waiting lists, until the watch is closed. */
+  /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEvents = 0;
-  /** How many of the waiting lists are not sent, because an earlier one was lost. */
+  /** How many queued change lists must be skipped, because an earlier list's pin expired. */
   #dropping = 0;
 
   constructor(owner: WatchOwner, id: WatchId, creation: WatchCreation) {
@@ -59,7 +59,7 @@ export class StreamWatch implements WatchReceiver {
     return this.#creation.range;
   }
 
-  /** Whether it reads the history, because its client is slow or has begun in the past. */
+  /** Whether the watch is reading from history, because its client is slow or asked for a past revision. */
   get isLagging(): boolean {
     return !this.#watch.knows(Infinity);
   }
@@ -129,7 +129,7 @@ export class StreamWatch implements WatchReceiver {
     this.#owner.hub.counts.pendingEvents += events;
   }
 
-  /** Returns false if it needs another step. */
+  /** Sends or drops a queued change list. Returns false if it must be called again. */
   #sendWaiting(selection: Selection, first: Revision, revision: Revision, pin: ClientPin): boolean {
     if (this.#dropping === 0 && !pin.isHeld) {
       this.#dropping = this.#waiting;
@@ -145,7 +145,7 @@ export class StreamWatch implements WatchReceiver {
     return true;
   }
 
-  /** Releases the pin when all is encoded. Without a pin, the selection must be small. */
+  /** Sends a selection's events, and releases the pin once they are encoded. Without a pin, the selection must be small. */
   #respond(selection: Selection, first: Revision, revision: Revision, pin: ClientPin | null): void {
     const { responses } = this.#owner;
     const messages = responses.messages(selection, this.#id, revision, this.#creation.mayBeSplit);
@@ -164,7 +164,8 @@ export class StreamWatch implements WatchReceiver {
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
     } else if (selection.lostValue !== null) {
-      // etcd's Go client ignores a status within a message, and would resume the watch forever.
+      // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
+      // forever.
       pin?.release();
       this.#owner.fail(explained(selection.lostValue));
     } else if (pin !== null && selection.bytes > SMALL_BYTES) this.#sendLong(messages, pin);
@@ -175,7 +176,7 @@ export class StreamWatch implements WatchReceiver {
     }
   }
 
-  /** Returns false, and sends nothing, if a damaged value must be waited for, or the disk is slow (E14). */
+  /** Sends the messages synchronously. Returns false and sends nothing if a value awaits repair or the disk is slow. */
   #sendAtOnce(messages: readonly LongMessage[]): boolean {
     const framed: Buffer[] = [];
     try {

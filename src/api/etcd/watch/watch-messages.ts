@@ -21,13 +21,13 @@ export type WatchId = number | bigint;
 export interface WatchCreation {
   readonly kind: "create";
   readonly range: KeyRange;
-  /** 0: from now on. */
+  /** The first revision to report, or 0 for future changes only. */
   readonly startRevision: Revision;
   readonly wantsProgress: boolean;
   readonly wantsPuts: boolean;
   readonly wantsDeletions: boolean;
   readonly wantsFormer: boolean;
-  /** 0: the server chooses one. */
+  /** The id that the client chose, or 0 to let the server choose. */
   readonly watchId: WatchId;
   readonly mayBeSplit: boolean;
 }
@@ -71,7 +71,7 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
   }
   return {
     kind: "create",
-    // An empty key stands for the first one.
+    // An empty key means the smallest possible key.
     range: rangeOf(key === "" ? "\0" : key, rangeEnd),
     startRevision,
     wantsProgress,
@@ -136,6 +136,6 @@ export function eventBytes(change: ShownVersion, former: ShownVersion | null): n
     versionBytes(change) +
     (change.version === 0 ? 2 : 0) +
     (former !== null && former.version !== 0 ? versionBytes(former) : 0);
-  // The tag, and the length in groups of 7 bits.
+  // One byte for the tag, plus the varint length, plus the content.
   return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
 }

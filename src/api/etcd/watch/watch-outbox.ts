@@ -5,7 +5,7 @@ import type { Task, TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 /** Returns false if it must be called again before anything else is sent. */
 type Job = () => boolean | void;
 
-/** What a stream of watches does next, in order, each when the client has room. So no notice passes the events that it covers. */
+/** A watch stream's send queue. Jobs run in order as flow control allows, so a notification never overtakes earlier events. */
 export class WatchOutbox implements Task {
   readonly #stream: ServerStream;
   readonly #queue: TurnQueue;
@@ -27,7 +27,7 @@ export class WatchOutbox implements Task {
     else if (this.#jobs.push({ job, pin }) === 1) this.#waitForRoom();
   }
 
-  /** Resolves when the jobs so far are done and the client has room. Rejects when the call has failed. */
+  /** Resolves when the jobs so far are done and the client can receive more. Rejects when the call has failed. */
   async room(): Promise<void> {
     const { signal } = this.#stream;
     if (!this.isEmpty && !signal.aborted) {
@@ -59,7 +59,7 @@ export class WatchOutbox implements Task {
   }
 
   #waitForRoom(): void {
-    // When the client is gone, the outbox is closed.
+    // A rejection means that the client has disconnected. It can be ignored, because the outbox is then closed.
     this.#stream.room().then(
       () => this.#queue.add(this, this.#stream.call.connection),
       () => {},

@@ -39,7 +39,7 @@ export interface WatchContext extends LeaderContext {
   readonly progressMs?: number | undefined;
 }
 
-/** As in etcd. */
+/** etcd's default interval between progress notifications. */
 const PROGRESS_MS = 10 * 60_000;
 /** The id of responses that concern no single watch. */
 const NO_WATCH = -1;
@@ -74,7 +74,7 @@ class WatchStream implements WatchOwner {
   /** How often events in the outbox were dropped. */
   #drops = 0;
   #progress: Timer | null = null;
-  /** Who has created the last watch. */
+  /** The identity that created the latest watch. It is checked again when permissions change. */
   #holder: Holder | null = null;
   readonly #forget: () => void;
 
@@ -101,10 +101,10 @@ class WatchStream implements WatchOwner {
       await this.#context.rights.latest(this.#stream.call);
       if (this.call.isOver) return;
       await this.#handle(message);
-      // A client that does not read the answers cannot ask for more.
+      // Backpressure: read no further request until the client has read the responses.
       await this.outbox.room();
     }
-    // Events go on for a client that sends nothing more.
+    // Keep sending events after the client has half-closed the stream.
     await this.#stream.over();
   }
 
@@ -123,7 +123,7 @@ class WatchStream implements WatchOwner {
   }
 
   fail(error: GrpcError): void {
-    // At once: no later event may follow.
+    // Fail the call synchronously, so that no later event is sent.
     this.call.fail(error);
     this.failure.reject(error);
   }
@@ -157,7 +157,7 @@ class WatchStream implements WatchOwner {
   #answerProgress(): void {
     const { revision } = this.hub;
     const watches = [...this.#watches.values()];
-    // Otherwise the client asks again.
+    // Report progress only if every watch is up to date. A client that gets no response asks again.
     if (watches.length > 0 && watches.every((watch) => watch.knows(revision))) this.#notifyProgress(NO_WATCH);
   }
 
@@ -188,7 +188,7 @@ class WatchStream implements WatchOwner {
     watch.start();
   }
 
-  /** After a compaction, clients read the keys again. */
+  /** Cancels all watches as compacted when a standby loads a new store, which makes clients re-read their keys. */
   readonly #endAll = (): void => {
     for (const [watchId, watch] of this.#watches) {
       watch.close();
@@ -196,7 +196,7 @@ class WatchStream implements WatchOwner {
     }
   };
 
-  /** Ends the watches that the client may not have any more. */
+  /** Cancels the watches whose ranges the client may no longer read. */
   #rightsChanged(): void {
     for (const [watchId, watch] of this.#watches) {
       const refusal =
@@ -252,7 +252,7 @@ function withStatus({ status, message }: GrpcError): string {
   return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
 }
 
-/** Such a refusal fails the stream, because clients then resume their watches. They give up a watch that is cancelled. */
+/** Returns whether an error should fail the stream, which clients resume, instead of cancelling a watch for good. */
 function isTemporary({ status }: GrpcError): boolean {
   return status === STATUS.unavailable;
 }
