@@ -1,13 +1,16 @@
 /**
- * Takes the answer to a call of an etcd client from a server when the client has room for it (net/grpc/http2/memory-semaphore.ts). Only the
- * first bytes of an answer tell its size:
+ * Relays a member's response to an etcd client within the client's memory budget (net/grpc/http2/memory-semaphore.ts).
+ * The size is known only from the response's first bytes:
  *
- *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
- *   longer        It passes through piece by piece. If the server is lost, a Range or a read-only Txn continues at the next leader,
- *                 and a write fails. Other reads cannot continue, so they are gathered up to 64 MiB.
+ *   up to 4 MiB   The response is buffered, so the call can be retried if the member fails.
+ *   longer        It is streamed. If the member fails, a Range or read-only Txn resumes at the next leader,
+ *                 and a write fails. Other reads cannot resume, so they are buffered up to 64 MiB.
  *
- * All clients share one connection to a server, on which a slow one would delay the large answers of the others. So a read whose
- * client has no room is cancelled, and repeated when there is some. A long one is repeated on a connection of its own.
+ * All clients share one connection to a member, where a slow client would delay the others. So a read that exceeds its
+ * client's budget is cancelled and retried when memory is free. A long read is retried on a dedicated connection.
+ *
+ * Example: the leader fails after 6 MiB of a 10 MiB Range at revision 80. The frontend asks the next leader for
+ * revision 80, checks that the first 6 MiB have the same checksum, and sends the remaining 4 MiB.
  */
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
@@ -25,7 +28,7 @@ import { OWN_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
 const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
 const MAX_UNREPEATABLE_BYTES = 64 * 1024 * 1024;
 
-/** How often one answer continues at another server. */
+/** How many times one response may be resumed from another member. */
 const MAX_CONTINUATIONS = 5;
 
 const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
@@ -35,9 +38,9 @@ export interface RelayedCall {
   readonly request: Buffer;
   /** Sends a request to the cluster. Rejects with GrpcError. */
   readonly ask: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
-  /** Whether the call changes nothing. Asked only of those with large answers. */
+  /** Returns whether the call is read-only. Called only for large responses. */
   readonly isRead: () => boolean;
-  /** null: no read of this method can continue at another server. */
+  /** Rewrites the request to resume at another member. null if the method cannot resume. */
   readonly repeat: Repeat | null;
 }
 
@@ -57,7 +60,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         break;
       }
       const isLong = !isGathered(answer.byteLength);
-      // What has arrived of a write cannot wait for room, so it counts like a request.
+      // A write cannot be cancelled and retried for lack of memory, so its buffered response is charged like a request.
       if (isLong)
         call.memory.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
       if (isLong && (hasOwnConnection || !isRead())) {
@@ -79,7 +82,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
   }
 }
 
-/** What a client has got of an answer, without the header: that differs between servers. */
+/** The length and checksum of the response bytes sent so far, excluding the header, which differs between members. */
 interface Progress {
   bytes: number;
   checksum: number;
@@ -97,7 +100,7 @@ async function passThrough(
     const again = repeat(request, revisionOf(header));
     const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
       (error: unknown) => {
-        // The client has not asked for the revision, so it must not hear that it is compacted.
+        // Hide errors such as "compacted": the frontend chose this revision, not the client.
         throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST : error;
       },
     );

@@ -1,4 +1,4 @@
-/** The calls that wait for a rate at a member. They give back their room, so that other calls pass them. */
+/** Tracks calls that a member's rate limit is delaying. They release their reserved memory, so that other calls can proceed. */
 import { announceDelay, CROWDED } from "../api/limits/delay-notice.ts";
 import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
@@ -7,23 +7,26 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 
 export type DelayedCaller = Pick<ServerCall, "memory" | "sendHeaders">;
 
-/** A client with less time left has reached its deadline. */
+/** A rate-limited call is not retried if its client has less time left than this. */
 const MIN_WAIT_MS = 1000;
 
 export class DelayedCalls {
   readonly #maxCalls: number;
   readonly #maxBytes: number;
-  /** With the sizes of their requests. */
+  /** The delayed calls, each with the size of its request. */
   readonly #calls = new Map<DelayedCaller, number>();
   #bytes = 0;
 
-  /** Beyond these bounds, members are asked to delay no more calls, which would take all that the frontend may have in flight. */
+  /**
+   * Beyond `maxCalls` or `maxBytes`, members are asked to reject calls instead of delaying them, to keep in-flight
+   * slots free.
+   */
   constructor(maxCalls: number, maxBytes: number) {
     this.#maxCalls = maxCalls;
     this.#maxBytes = maxBytes;
   }
 
-  /** Returns the metadata of an attempt. */
+  /** Returns `metadata`, with `CROWDED` added if too many calls are delayed. */
   marked(metadata: Metadata): Metadata {
     const isCrowded = this.#calls.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
     return isCrowded ? [...metadata, [CROWDED, "1"]] : metadata;
@@ -34,7 +37,7 @@ export class DelayedCalls {
     this.#calls.set(caller, bytes);
     this.#bytes += bytes;
 
-    // Members of release 0.3 refuse no excess.
+    // Release 0.3 ignores the request to reject calls. So far beyond the bounds, a call keeps its memory reservation.
     if (this.#calls.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
     caller.memory.releaseClaim();
     announceDelay(caller);

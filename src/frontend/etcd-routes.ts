@@ -38,7 +38,7 @@ import type { ServedMethod } from "../api/calls/pipeline.ts";
 import { answerSizeOf } from "../api/etcd/kv/answer-size.ts";
 import { decoded } from "../net/requests/request-cursor.ts";
 
-/** Returns whether a TxnRequest, which a server has accepted, has only ranges and such transactions. */
+/** Returns whether a valid TxnRequest is read-only, including its nested transactions. */
 function onlyReads(request: MessageCursor): boolean {
   for (let tag = request.nextTag(); tag !== null; tag = request.nextTag()) {
     if (tag !== bytesTag(TXN_REQUEST.success) && tag !== bytesTag(TXN_REQUEST.failure)) {
@@ -65,7 +65,7 @@ const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : 
 const isLinearizable = fieldIn("MemberListRequest", "linearizable");
 const actionIn = fieldIn("AlarmRequest", "action");
 
-/** For the route "byRequest". */
+/** Classifies requests to the methods declared "byRequest", whose routing depends on the request's fields. */
 const KINDS: Readonly<Record<string, KindOf>> = {
   [RPC.KV.Range.path]: rangeKind,
   [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
@@ -90,7 +90,7 @@ export function etcdRoutes(
     throw reply.status ?? failure(reply, kind, call);
   };
   const route = (path: string, kindOf: (request: Buffer) => PassedKind): ServedMethod => {
-    // An answer begins to arrive whether or not its client has room.
+    // Reserve memory in advance, because the member sends its response whether or not the client can receive it.
     const answerSize = answerSizeOf(defined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
@@ -140,7 +140,10 @@ export function etcdRoutes(
   ];
 }
 
-/** Fails with the last server's error. After the first response there is no further attempt: it would send another file. */
+/**
+ * Relays a snapshot from any member, or fails with the last member's error. Never retries after the first chunk, as the
+ * file would differ.
+ */
 async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Promise<void> {
   let relayed = Promise.resolve();
   let hasBegun = false;

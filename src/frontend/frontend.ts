@@ -46,10 +46,10 @@ const REFRESH_MS = 2000;
 /** How long to wait for the servers of a cluster that is started again. */
 const START_MEMBERS_MS = 10_000;
 
-/** What every frontend has. */
+/** The options shared by supervising and routing-only frontends. */
 export interface FrontendBase {
   readonly config: Config;
-  /** Of its port. */
+  /** The TLS settings of the frontend's port, or null for plaintext. */
   readonly tls: ServerTls | null;
   readonly authenticator: Authenticator;
 }
@@ -66,10 +66,10 @@ export interface FrontendOptions extends FrontendBase, Pick<SupervisorOptions, "
   readonly pages?: Pages;
   /** Cancels the start, and stops the servers that it has started. */
   readonly stop?: AbortSignal;
-  /** Starts a server process. Default: this program. */
+  /** The command that starts a server process. It defaults to this executable. */
   readonly command?: readonly string[];
   readonly timings?: Partial<SupervisorTimings>;
-  /** Starts the agent of a backup, if --address is added. */
+  /** The command that starts the backup agent, without its --address flag. */
   readonly agentCommand?: readonly string[] | null;
 }
 
@@ -152,7 +152,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
 }
 
 export interface PointedFrontendOptions extends FrontendBase {
-  /** Where to look for the cluster. At least one. */
+  /** The server addresses at which to look for the cluster. Must not be empty. */
   readonly seeds: readonly Seed[];
   readonly version: string;
   readonly pages?: Pages;
@@ -213,7 +213,7 @@ async function serve(
     serve: (connection) => rpcServer.serve(connection),
     pages,
   });
-  // No server may be running to ask. Their files tell who may start them.
+  // Permission to start servers is checked against the users saved in their files, because no server may be running.
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));

@@ -18,19 +18,22 @@ import { Upstream } from "./upstream.ts";
 
 /** How long an election may take before clients that require a leader are told. */
 const LEADER_MS = 5000;
-/** For calls that need no leader. */
+/** How long a call that any member can serve waits for a leader first. */
 const SHORT_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
 /** A call that is lost sooner than this lengthens the pause before the next one. */
 const STABLE_MS = 1000;
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
-/** On one connection. Calls that were cancelled may count for a moment longer. */
+/** The most streams per connection: half the server's limit, because cancelled calls briefly still count there. */
 const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
 /** After this long without any bytes, a server gets a PING, and as long to answer it. */
 const SILENCE_MS = 1000;
-/** What the frontend holds of the responses to a client that does not read them. */
+/** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
 const WINDOW_BYTES = 64 * 1024;
-/** Further streams of a client's connection share none with other clients, whose large messages would wait behind unread ones. */
+/**
+ * Beyond this many streams, a client gets a dedicated upstream connection, so that its unread messages do not block
+ * other clients.
+ */
 const MAX_SHARING_STREAMS = 16;
 
 interface Connection {
@@ -47,15 +50,15 @@ type Client = Pick<ServerStream, "call" | "signal">;
 export type Relay = (upstream: ClientStream) => Promise<void>;
 
 /**
- * Calls of the leader that last. Any server could answer them, but the leader is the first one to know of a change, and a
- * watch that begins after a put never reports it.
+ * Relays long-lived calls, such as watches and locks, to the leader. Any member could serve them, but the leader learns
+ * of changes first, so a watch that begins after a put never reports that put.
  *
- * They have connections of their own: on a shared one, as many watches as a server takes calls would leave no room for a put.
+ * These calls use separate connections, so that watches cannot use up the streams that puts need.
  */
 export class LeaderStreams {
   readonly #current: CurrentCluster;
   readonly #connections = new Set<Connection>();
-  /** How many streams each connection of a client has on shared ones. */
+  /** For each client connection, the number of its streams on shared upstream connections. */
   readonly #sharing = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
@@ -118,7 +121,7 @@ export class LeaderStreams {
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#countSharing(call.connection, 1);
     connection.streams += 1;
-    // A server that has no leader ends the call: it may be cut off from the others.
+    // "hasleader" makes a member end the call when it loses its leader, because it may be partitioned.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [CALLS_AGAIN, "1"],
@@ -162,7 +165,10 @@ export class LeaderStreams {
     return connection;
   }
 
-  /** Keeps one shared connection to each server: most locks are free, and those calls end at once. */
+  /**
+   * Closes a connection after its last stream, but keeps one shared connection per member, because most Lock calls end
+   * at once.
+   */
   #release(connection: Connection): void {
     connection.streams -= 1;
     if (connection.streams > 0) return;
@@ -178,7 +184,7 @@ async function mostAdvanced(cluster: ClusterConnection): Promise<MemberId | null
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }
 
-/** For a call whose client has gone. Any other error than GrpcError is a bug, and ends the process. */
+/** Ignores the gRPC error of a call whose client is gone. Any other error is a bug, and is rethrown. */
 export function ignoreGrpcError(error: unknown): void {
   if (!(error instanceof GrpcError)) throw error;
 }

@@ -9,7 +9,7 @@ import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
 const HEALTH_MS = 1000;
 /** How long to wait for one server before asking the next. */
 const ATTEMPT_MS = 500;
-/** Between rounds in which no server answered. */
+/** The pause after a round in which no server responded. */
 const PAUSE_MS = 50;
 
 interface Health {
@@ -80,7 +80,7 @@ export class LocalReads {
     this.#health.set(client, { isHealthy, until: performance.now() + HEALTH_MS });
   }
 
-  /** Returns null if it is not known. */
+  /** Returns whether a server was recently healthy, or null if there is no recent result. */
   #healthOf(client: ServerClient | null): boolean | null {
     const health = client === null ? undefined : this.#health.get(client);
     return health === undefined || remainingMs(health.until) === 0 ? null : health.isHealthy;

@@ -38,10 +38,10 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
   for (;;) {
-    // In this order: a chunk that leaves releases the call's claim, also one that still waits.
+    // Drain before reserving memory: sending a chunk releases the call's reservation, even a pending one.
     await stream.room();
     await stream.call.memory.roomForAnswer(CHUNK_BYTES);
-    // Of a field that occurs twice, the last one counts.
+    // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.
     const changed = encodeMessage([
       [RANGE_REQUEST.key, start],
       [RANGE_REQUEST.limit, Math.min(maxKeys, left)],
@@ -80,7 +80,7 @@ async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer
   sendChunk(stream, fields, page);
 }
 
-/** `last` has what only the last chunk says. */
+/** Sends one chunk. For the final chunk, `last` supplies the header, `more` and `count`. */
 function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page | null): void {
   const end = encodeMessage([
     [RANGE_RESPONSE.more, Number(last?.more ?? false)],
@@ -90,7 +90,7 @@ function sendChunk({ call }: ServerStream, fields: readonly Buffer[], last: Page
   call.send(frameMessage(encodeMessage([[RANGE_STREAM_RESPONSE.range_response, chunk]])));
 }
 
-/** A RangeResponse. `header` and `fields`, which are its keys, have their tags. */
+/** A partly decoded RangeResponse. `header` and `fields` (the key-value pairs) stay encoded, including their tags. */
 interface Page {
   readonly header: Buffer;
   readonly fields: readonly Buffer[];

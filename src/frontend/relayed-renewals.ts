@@ -1,6 +1,9 @@
 import type { RelayedStream } from "./stream-relay.ts";
 
-/** Renewals of leases. Each has one response, in the same order, and can be asked for any number of times. */
+/**
+ * Tracks a LeaseKeepAlive stream. Responses come in request order, and unanswered renewals are safe to resend to a new
+ * leader.
+ */
 export class RelayedRenewals implements RelayedStream {
   readonly #unanswered: Buffer[] = [];
 

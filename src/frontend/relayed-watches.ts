@@ -19,32 +19,35 @@ const EVENTS = bytesTag(WATCH_RESPONSE.events);
 const PROGRESS_REQUEST = Buffer.from([bytesTag(WATCH_REQUEST.progress_request), 0]);
 
 interface RelayedWatch {
-  /** As the client has sent it. */
+  /** The client's original create request. */
   readonly request: Buffer;
   readonly startRevision: Revision;
   /** The id that the client has chosen; 0: none. */
   readonly chosenId: WatchId;
   /** The client has all events before this revision. */
   next: Revision;
-  /** How many events of `next` the client has, too: a response that is split can end within a revision. */
+  /** How many events of revision `next` the client already has. A fragmented response can end within a revision. */
   received: number;
-  /** How many events of `next` this server sends once more. */
+  /** How many events of revision `next` the new server will send again, which must be dropped. */
   repeated: number;
   /** The client's request to end the watch. */
   cancellation: Buffer | null;
 }
 
 /**
- * The watches of one client, and what it knows of each, so that another server can continue them: the client sees no gap and
- * nothing twice. Pure.
+ * Tracks how far each of a client's watches has got, so that another server can resume them without gaps or duplicates.
+ * Does no I/O.
+ *
+ * Example: the leader fails after the client has received revision 41 and 2 of the 5 events of revision 42. The watch
+ * is recreated at revision 42, and the first 2 events from the new leader are dropped.
  */
 export class RelayedWatches implements RelayedStream {
-  /** Otherwise a watch without events would continue where it began, which may be compacted by then. */
+  /** A periodic progress request. Without it, an idle watch would resume at its start revision, which may have been compacted. */
   readonly reminder = PROGRESS_REQUEST;
-  /** Servers create watches in the order in which the client asks for them. */
+  /** Watches that await their "created" response. Servers respond in request order. */
   readonly #asked: RelayedWatch[] = [];
   readonly #created = new Map<WatchId, RelayedWatch>();
-  /** The ids of the watches that this server still has to create, and the client knows already. */
+  /** The ids of resumed watches that the new server has not confirmed yet. */
   #resuming: WatchId[] = [];
   #isProgressWanted = false;
 
@@ -97,7 +100,7 @@ export class RelayedWatches implements RelayedStream {
     return requests;
   }
 
-  /** Notes a response of the server. Returns what the client gets of it; null: nothing. */
+  /** Records a server response. Returns the part to forward to the client, or null for none. */
   responded(response: Buffer): Buffer | null {
     const summary = summaryOf(response);
     const { id, isCreated, isCanceled, revision, events } = summary;
@@ -105,7 +108,7 @@ export class RelayedWatches implements RelayedStream {
       const resumed = this.#resuming.shift();
       if (resumed !== undefined) {
         if (!isCanceled) return null;
-        // The client has lost the right to the watch meanwhile.
+        // The new server refused to resume the watch, because the client has lost its permission.
         this.#created.delete(resumed);
         return cancellation(response, resumed);
       }
@@ -123,7 +126,7 @@ export class RelayedWatches implements RelayedStream {
     return response;
   }
 
-  /** All watches are in step. The frontend asks for that, too, and then the client does not get the response. */
+  /** Advances all watches on a progress response. Forwards it only if the client, and not just the frontend, asked for one. */
   #progressed(response: Buffer, revision: Revision): Buffer | null {
     for (const watch of this.#created.values()) watch.next = Math.max(watch.next, revision + 1);
     const isWanted = this.#isProgressWanted;
@@ -146,7 +149,7 @@ function contentOf(request: Buffer): WatchRequest | null {
 function continuation(id: WatchId, { request, next }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(request);
   cursor.find(bytesTag(WATCH_REQUEST.create_request));
-  // Of a field that comes twice, the last one counts.
+  // Appended fields override the original ones, because protobuf uses a field's last occurrence.
   const changes = encodeMessage([
     [WATCH_CREATE_REQUEST.start_revision, next],
     [WATCH_CREATE_REQUEST.watch_id, id],
@@ -154,9 +157,9 @@ function continuation(id: WatchId, { request, next }: RelayedWatch): Buffer {
   return encodeMessage([[WATCH_REQUEST.create_request, Buffer.concat([cursor.view(), changes])]]);
 }
 
-/** Returns what tells the client that a watch which it knows has ended. `response` refuses to create it again. */
+/** Turns a refusal to resume a watch into a cancellation of the watch id that the client knows. */
 function cancellation(response: Buffer, id: WatchId): Buffer {
-  // Of a field that comes twice, the last one counts.
+  // Override `watch_id` and `created` by appending them, because protobuf uses a field's last occurrence.
   return Buffer.concat([
     response,
     Buffer.from([integerTag(WATCH_RESPONSE.watch_id), 0, integerTag(WATCH_RESPONSE.created), 0]),
@@ -180,11 +183,10 @@ interface Summary {
   readonly id: WatchId;
   readonly isCreated: boolean;
   readonly isCanceled: boolean;
-  /** More of the same response follows. */
+  /** Whether this is a fragment that further fragments will complete. */
   readonly isPart: boolean;
-  /** Of the store. */
+  /** The store revision in the response header. */
   readonly revision: Revision;
-  /** The number of events. */
   readonly events: number;
   /** The revision of the last event, and how many events of it there are. */
   readonly lastRevision: Revision;

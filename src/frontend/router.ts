@@ -3,7 +3,7 @@
  * (local-reads.ts), and answers within the caller's deadline.
  *
  * Every attempt at one Put or PutMany carries the same ids (routerId, routerCall), so that the state machine applies it
- * once however often it is sent (C1). If the last attempt has no answer, the reply is UNKNOWN_OUTCOME (C2).
+ * once however often it is sent. If the last attempt has no answer, the reply is UNKNOWN_OUTCOME.
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
@@ -52,31 +52,31 @@ export interface RouterOptions {
   readonly requestTimeoutMs: number;
 }
 
-/** Calls in flight. Further calls are answered with OVERLOADED at once (I3). */
+/** The most calls in flight. Further calls are rejected with OVERLOADED at once. */
 export const MAX_CALLS = 10_000;
 
 /** How long a read that any server can answer waits for a leader. */
 const LEADER_MS = 500;
 
-/** What a call of an etcd client needs. A local read may return an old state, as those with consistency LOCAL. */
+/** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
 export type PassedKind = "write" | "writeWithoutIds" | "read" | "localRead";
 
 export function isWrite(kind: PassedKind): boolean {
   return kind === "write" || kind === "writeWithoutIds";
 }
 
-/** For a login without a deadline, which may wait for the password checks of hundreds of others. */
+/** The timeout of a login without a deadline, which may queue behind hundreds of password checks. */
 const LOGIN_MS = 60_000;
 
-/** The client does not wait any more, which says nothing about the leader. */
+/** The outcome when the client has cancelled. It counts as answered, so that the leader is not suspected. */
 const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
   DelayedCaller;
 
-/** What the frontend holds of an answer that passes through. */
+/** The flow-control window of a dedicated connection: the most that the frontend buffers of a streamed response. */
 export const OWN_WINDOW_BYTES = 1024 * 1024;
-/** On a connection for one answer. After this long without any bytes, the server gets a PING, and as long to answer it. */
+/** After this long without data on a dedicated connection, the server gets a PING, with the same time to reply. */
 const OWN_SILENCE_MS = 2000;
 
 const OWN_CONNECTION = {
@@ -93,11 +93,11 @@ export interface BufferingPolicy {
 
 export const WHOLE: BufferingPolicy = { takesWhole: () => true, hasOwnConnection: false };
 
-/** `arriving` is an answer that was not taken whole. Its receiver must read or cancel it. */
+/** A reply to a forwarded call. `arriving` is a response that is still streaming in, and must be read or cancelled. */
 export type PassedReply = FrontendReply & { readonly arriving?: StreamedResponse };
 
 interface ClientCall {
-  /** Approximate memory for its keys and values. */
+  /** The approximate memory used by the call's keys and values. */
   readonly bytes: number;
   readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
 }
@@ -108,7 +108,7 @@ interface NativeCall {
   readonly bytes: number;
 }
 
-/** The same in each attempt at one call. */
+/** The deduplication ids of a write, which stay the same across retries. */
 type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
 /** Returns the calls of the FrontEnd service that the router serves. */
@@ -127,7 +127,7 @@ function arrivingOutcome(arriving: StreamedResponse): AttemptOutcome {
   return { kind: "answered", reply };
 }
 
-/** Drops a large value for which the client has no room, and reads it again when there is some. */
+/** Serves a Get. A value that exceeds the client's memory budget is dropped, and read again when memory is free. */
 async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
     const reply = await router.get(request, call.remainingMs, router.authenticator.credentialsOf(call), call);
@@ -159,8 +159,8 @@ export class Router {
   }
 
   /**
-   * The reply contains every failure. `callerMs` is the time until the caller gives up; null: no limit. The servers check the rights
-   * that the `credentials` prove.
+   * Sends a Put to the leader, and reports failures in the reply. `callerMs` is the caller's remaining time, or null
+   * without a deadline. The servers authorise the `credentials`.
    */
   async put(
     message: KeyValue,
@@ -182,7 +182,7 @@ export class Router {
     );
   }
 
-  /** Like `put`. Only the leader, which decodes the writes, checks the single ones. */
+  /** Sends a PutMany like `put`. The individual writes are validated only by the leader, which decodes them. */
   async putMany(
     message: PutManyArgs,
     callerMs: number | null,
@@ -204,7 +204,7 @@ export class Router {
     );
   }
 
-  /** Like `put`. For a missing key the value is "" and `found` is false. */
+  /** Sends a Get, with the same parameters as `put`. For a missing key the value is "" and `found` is false. */
   async get(
     message: GetKey,
     callerMs: number | null,
@@ -239,7 +239,7 @@ export class Router {
   ): Promise<PassedReply> {
     const message = frameMessage(request);
     const attempts: StreamedResponse[] = [];
-    // A member prefers these ids to those of the frontend.
+    // Forward the client's own retry ids, which a member prefers to the frontend's.
     const clientIds = kind === "write" ? caller.header(CLIENT_CALL) : null;
     caller.onCancelled = () => {
       for (const { call } of attempts) call.cancel();
@@ -278,11 +278,11 @@ export class Router {
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_MS : null);
     let reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
     while (this.#delayed.remove(caller) && waitsAgain(caller, reply)) {
-      // Attempts that have ended need no cancelling, and would pile up.
+      // Clear the list before retrying, so that finished attempts do not accumulate.
       for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
     }
-    // Nobody would read the answer to an attempt that was abandoned.
+    // Cancel abandoned attempts, whose responses would never be read.
     for (const attempt of attempts)
       if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();
     return reply;
@@ -335,13 +335,13 @@ export class Router {
     });
   }
 
-  /** A read changes nothing, so that it can be sent any number of times. */
+  /** Sends a read to the leader. It has no side effects, so it is always safe to retry. */
   #read(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
     const call = { send, abandoned: NOT_DONE, repeatable: true };
     return this.#admit(callerMs, { bytes, run: (cluster, budget) => callLeader(cluster, call, budget) });
   }
 
-  /** The leader answers, because its state is the newest. If there is none, any server does. */
+  /** Sends a serializable read to the leader, whose state is the newest, or to any server if there is no leader. */
   #readAnywhere(bytes: number, callerMs: number | null, send: SendAttempt): Promise<FrontendReply> {
     const sendOnce: SendAttempt = (client, timeoutMs, done) => {
       send(client, timeoutMs, (outcome) => done(outcome.kind === "answered" ? outcome : MAYBE_DONE));

@@ -10,14 +10,14 @@ import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */
 export interface Seed {
-  /** null: any server of the cluster. */
+  /** The id of the server expected at the address, or null to accept any. */
   readonly id: MemberId | null;
   /** "host:port". */
   readonly address: string;
 }
 
 const STATUS_TIMEOUT_MS = 1000;
-/** Between two rounds. */
+/** The pause between two rounds of polling the seeds. */
 const PAUSE_MS = 100;
 
 /** Returns the addresses of the seeds that name their server. They override those in the cluster's configuration. */

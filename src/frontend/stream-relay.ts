@@ -4,15 +4,15 @@ import type { Method } from "../net/grpc/server/server-call.ts";
 import { streaming } from "../net/grpc/server/streaming-method.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
 
-/** What the frontend knows of a call with any number of messages, so that the next leader can continue it. */
+/** The state of a bidirectional stream that the frontend keeps, so that it can resume the stream at the next leader. */
 export interface RelayedStream {
-  /** Sent every 10 s. */
+  /** A request that the frontend sends to the server every 10 s. */
   readonly reminder?: Buffer;
   /** Notes a request of the client. */
   requested(request: Buffer): void;
   /** Returns the requests with which the next leader continues. */
   resume(): readonly Buffer[];
-  /** Notes a response of the server. Returns what the client gets of it; null: nothing. */
+  /** Records a server response. Returns the part to forward to the client, or null for none. */
   responded(response: Buffer): Buffer | null;
 }
 
@@ -26,7 +26,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
     let hasEnded = false;
     const passRequests = async (): Promise<void> => {
       for await (const request of stream) {
-        // A request is kept until its answer is passed on, so a client that does not read cannot ask for more.
+        // Backpressure: requests are kept until answered, so accept no more while the client is not reading.
         await stream.room();
         relayed.requested(request);
         server?.call.send(frameMessage(request));

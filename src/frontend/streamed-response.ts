@@ -5,30 +5,30 @@ import { isDelayed } from "../api/limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
-/** Decides whether an answer of this size is gathered. If not, its receiver gets a StreamedResponse. */
+/** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
 export type TakesWhole = (byteLength: number) => boolean;
 
 /** Gets the whole answer, or one that has only begun; null if the call failed. */
 export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
 
-/** How much of an answer has arrived before it is judged. It covers etcd's ResponseHeader. */
+/** How many bytes must arrive before choosing between buffering and streaming. They include etcd's ResponseHeader. */
 const HEAD_BYTES = 128;
 
-/** An answer that is passed on has no deadline. Its server is taken for frozen if it may send more, and does not for so long. */
+/** A streamed response has no deadline. It fails instead if the server sends nothing for this long despite an open window. */
 const SILENCE_MS = 10_000;
 const SILENT = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
 const BEGUN: CallEnd = { error: null, isUnprocessed: false };
 const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
 
-/** A unary call whose answer is gathered, passed on piece by piece, or refused, as soon as its size is known. */
+/** A unary call whose response is buffered, streamed in chunks or cancelled, depending on its size. */
 export class StreamedResponse implements ResponseHandler {
   readonly call: ClientCall;
   /** Called when the call has ended for any reason. */
   onEnded: (() => void) | null = null;
-  /** Called when the call begins to wait for a rate. */
+  /** Called when a rate limit at the member starts to delay the call. */
   onDelayed: (() => void) | null = null;
-  /** Of the message; 0 until it is known. */
+  /** The size of the response message, or 0 until it is known. */
   byteLength = 0;
   readonly #takesWhole: TakesWhole;
   readonly #done: AnswerDone;
@@ -50,7 +50,7 @@ export class StreamedResponse implements ResponseHandler {
     this.call = client.call(path, options, this);
   }
 
-  /** The first bytes of the message. Only before `pieces`. */
+  /** The first bytes of the message. Valid only until its chunks are read. */
   get head(): Buffer {
     return Buffer.concat(this.#chunks, HEAD_BYTES);
   }
@@ -99,7 +99,7 @@ export class StreamedResponse implements ResponseHandler {
     this.#readPrefix();
     this.#state = this.#takesWhole(this.byteLength) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
-    // From now on the receiver decides how long the call takes.
+    // Drop the deadline, because the reader now sets the pace.
     this.call.dropDeadline();
     this.#done(this, BEGUN);
   }

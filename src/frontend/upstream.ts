@@ -4,16 +4,17 @@ import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { Claim } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
-/** Smaller messages are limited by the window of their stream. */
+/** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
 const MIN_CLAIMED_BYTES = 64 * 1024;
 
 /**
- * A server's responses on their way to a client. A large one may arrive when the client has room for it, and keeps that room until
- * the next one is asked for. Otherwise one put of 1 MB would bring 1 GB for 1,000 watch streams.
+ * A member's response stream, as relayed to a client. A large message is received only after the client's memory budget
+ * has reserved space for it, until the next message is requested. Otherwise one 1 MB put would buffer 1 GB for 1,000
+ * watch streams.
  */
 export class Upstream extends ClientStream {
   readonly #downstream: ServerCall;
-  /** For the message that is arriving. */
+  /** The memory reservation for the message that is being received. */
   #arriving: Claim | null = null;
   readonly #arrived = new Map<Buffer, Claim>();
 
@@ -42,7 +43,7 @@ export class Upstream extends ClientStream {
     super.message(message);
   }
 
-  /** Must be called after the call has ended. */
+  /** Releases all memory reservations. Must be called after the call has ended. */
   releaseRoom(): void {
     for (const claim of [this.#arriving, ...this.#arrived.values()]) claim?.release();
   }

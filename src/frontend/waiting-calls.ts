@@ -1,6 +1,6 @@
 /**
- * Relays calls that wait for their turn, such as Lock. When the server is lost, the next leader gets the same request. A client
- * keeps its place in the queue, because the place has the name of its lease.
+ * Relays blocking calls, such as Lock. If the server fails, the next leader gets the same request. The client keeps its
+ * position in the queue, because its queue key is named after its lease.
  */
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../net/grpc/message.ts";
@@ -19,15 +19,15 @@ import { decoded } from "../net/requests/request-cursor.ts";
 /** Sends a LeaseGrantRequest. */
 export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
-/** How long to wait for a leader that frees the place of a client. */
+/** How long to wait for a leader that can remove a cancelled client from the lock queue. */
 const LEAVING_MS = 60_000;
 /** The only field of a response that is not its header. */
 const CONTENT = bytesTag(HEADER + 1);
 
-/** A CampaignRequest begins like a LockRequest. */
+/** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
 const leaseIn = fieldIn("LockRequest", "lease");
 
-/** Relays Lock or Campaign. Without a lease, the client gets one here: each server would grant another one. */
+/** Relays Lock or Campaign. A missing lease is granted here, because otherwise each retry would get a different one. */
 export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayWaiting(leaders, path, async (request, call) => {
     if (decoded(request, leaseIn) !== NO_LEASE) return request;
@@ -52,7 +52,7 @@ export function relayWaiting(
         attempts += 1;
         upstream.call.send(request, true);
         for await (const response of upstream) {
-          // The next leader begins with what the client of Observe knows already.
+          // Drop a duplicate: after a failover, Observe starts by repeating the value that the client already has.
           const cursor = new MessageCursor(response);
           const content = cursor.find(CONTENT) ? cursor.view() : response;
           if (last?.equals(content) !== true) await stream.send(frameMessage(response));
@@ -60,13 +60,14 @@ export function relayWaiting(
         }
       });
       await relayed.catch((error: unknown) => {
-        // An earlier attempt may have given the client a place (C8).
+        // An earlier attempt may have queued the client, so a rejected retry leaves the outcome unknown.
         const isDoubtful = prepare !== undefined && attempts > 1;
         const isRefusal = error instanceof GrpcError && !isUncertain(error);
         throw isDoubtful && isRefusal && !coversEarlierAttempts(error) ? ANSWER_LOST : error;
       });
       if (!stream.signal.aborted) return;
-      // The client has given up while there was no leader. The next one frees its place, because this call is cancelled, too.
+      // The client cancelled while there was no leader. Resend the request and cancel it, so that the next leader
+      // dequeues the client.
       const signal = AbortSignal.timeout(LEAVING_MS);
       leaders
         .follow({ call: stream.call, signal }, path, (upstream) => upstream.send(request))

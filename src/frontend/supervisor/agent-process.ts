@@ -6,7 +6,7 @@ import { createLogger } from "../../base/observability/logger.ts";
 import type { Cluster } from "../../leader-proxy/cluster.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
-/** Longer than an agent tries to archive the last writes. */
+/** How long a stopping agent gets before SIGKILL. It exceeds the time that the agent spends archiving the last writes. */
 const KILL_AFTER_MS = 15_000;
 
 /** How the agent connects to members: as its frontend does. */
@@ -19,19 +19,19 @@ export interface AgentTls {
 export class AgentProcess {
   readonly #command: readonly string[];
   readonly #log = createLogger("frontend", "backup");
-  /** With commas. "": there has been no cluster yet. */
+  /** The comma-separated member addresses, or "" until a cluster is known. */
   #addresses = "";
   #child: Bun.Subprocess<"pipe", "ignore", "inherit"> | null = null;
   #restart: ReturnType<typeof setTimeout> | null = null;
   #failures = 0;
   #isStopping = false;
 
-  /** `command` lacks only --address. */
+  /** `command` is the agent's command line without --address. */
   constructor(command: readonly string[]) {
     this.#command = command;
   }
 
-  /** Starts an agent for these members, in place of one for others. */
+  /** Starts the agent, or restarts it if the members' addresses have changed. */
   follow({ members }: Cluster): void {
     const addresses = members.map(({ address }) => address).join();
     if (this.#isStopping || addresses === this.#addresses) return;
@@ -43,7 +43,7 @@ export class AgentProcess {
   /** Resolves when the agent has archived the last writes, or has given up. */
   async stop(): Promise<void> {
     this.#isStopping = true;
-    // The agent has just died, and gets one more attempt.
+    // A restart is pending, so start the agent now to let it archive the last writes.
     if (this.#restart !== null) this.#start();
     if (this.#restart !== null) clearTimeout(this.#restart);
     await this.#retire();
@@ -54,7 +54,8 @@ export class AgentProcess {
     this.#restart = null;
     const startMs = performance.now();
     try {
-      // Ctrl-C must not reach the agent before the last write. It stops when its stdin is closed, also if this process is killed.
+      // Detach the agent, so that Ctrl-C does not stop it before the last write. It exits when its stdin closes, even
+      // if this process is killed.
       const child = Bun.spawn([...this.#command, "--address", this.#addresses], {
         stdio: ["pipe", "ignore", "inherit"],
         detached: true,

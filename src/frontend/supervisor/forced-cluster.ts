@@ -28,8 +28,8 @@ import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
 /**
- * Makes the steps above as far as they are due. `forced` null: the frontend was started without the flag. The caller holds the
- * frontend's lock. Rejects as findSurvivor, forceNewCluster and setServerAside.
+ * Performs the outstanding steps of --force-new-cluster. `forced` is null if the frontend was started without that
+ * flag. The caller must hold the frontend lock. Errors come from findSurvivor, forceNewCluster and setServerAside.
  */
 export async function settleForcing(
   local: LocalServers,
@@ -93,17 +93,19 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
   for (const server of running) if (!isMember(server.id)) await local.processes.end(server, graceMs);
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
-    // The frontend would check tokens with the key of the former cluster. The survivor has saved the same users.
+    // Delete this users file, or the frontend would verify tokens with the former cluster's key. The survivor has the
+    // same users.
     await removeFile(fs, usersPath(stateDirectory, id), "requested");
     const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
     if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
   }
-  // Without a record the cluster may have grown since. Its state files name the members (lost-record.ts).
+  // Without cluster.json, record nothing: the cluster may have grown since, and lost-record.ts finds its members from
+  // the state files.
   if (record === null) return;
   await local.record({ clusterId, members: withAddresses(survivor.members, local.addressOf) });
 }
 
-/** Leaves out state files that are damaged or have format 1: neither is a survivor's. */
+/** Returns the identities in the state files. Skips damaged and format-1 files, which cannot belong to a forced survivor. */
 async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly Identity[]> {
   const identities: Identity[] = [];
   for (const id of await serversIn(fs, stateDirectory)) {

@@ -32,7 +32,7 @@ import { describeRoles, hasOneLeader } from "./server-statuses.ts";
 const STATUS_TIMEOUT_MS = 500;
 
 export interface ClusterReplacement {
-  /** null: there is no cluster yet. */
+  /** The cluster being replaced, or null if there is none. */
   readonly old: Cluster | null;
   readonly next: Cluster;
   /** Whether the old files are moved aside instead of erased. */
@@ -61,9 +61,9 @@ export async function replaceCluster(
   let users: AuthState;
   let aside: string | null = null;
   try {
-    // Without a grace period: nobody is left to take over.
+    // Kill without a grace period: all servers stop, so there is no leadership to transfer.
     await local.processes.endAll(0);
-    // After the last server that could have changed them has ended.
+    // Read the users only now, when no server can change them any more.
     users = await latestUsers(fs, stateDirectory);
     if (keepsFiles) aside = await prepareReplacedCluster(fs, stateDirectory, new Date());
     await commitRecord();
@@ -108,7 +108,7 @@ async function restart(local: LocalServers, stopped: readonly ServerProcess[]): 
   }
 }
 
-/** Steps 4 and 5. */
+/** Erases the old servers' files, starts the new servers, waits for a leader, and records the cluster as started. */
 async function createCluster(
   local: LocalServers,
   cluster: Cluster,

@@ -8,7 +8,7 @@ import { readClusterRecord, type ClusterRecord } from "./cluster-record.ts";
 /** What a state directory holds: the frontend's record of the cluster, and the files of servers. */
 export interface DirectoryInspection {
   readonly stateDir: string;
-  /** null when cluster.json is missing or unreadable. */
+  /** The contents of cluster.json, or null if it is missing or unreadable. */
   readonly cluster: ClusterRecord | null;
   /** The faults that are not in the files of one server. */
   readonly faults: readonly Fault[];

@@ -7,9 +7,9 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { processName } from "./process-table.ts";
 
 export interface LauncherOptions {
-  /** Runs this program: see selfCommand. */
+  /** The command that runs this executable (see selfCommand). */
   readonly command: readonly string[];
-  /** Absolute. Must exist. */
+  /** The absolute path of the state directory, which must exist. */
   readonly stateDirectory: string;
   readonly logger: Logger;
 }
@@ -50,7 +50,7 @@ export class LaunchedServer {
     throw new RaftKvError("failedPrecondition", `server ${this.id} ${how}: ${reason}`);
   }
 
-  /** Log entries are JSON. The error that ends a process is the last line that is not. */
+  /** Returns the fatal error from the server's log: the last line that is not a JSON log entry. */
   async #lastError(): Promise<string | null> {
     const log = Bun.file(this.#logPath);
     const start = Math.max(this.#logStartBytes, log.size - MAX_TAIL_BYTES);

@@ -20,7 +20,7 @@ export interface LocalServersOptions {
   readonly config: Config;
   readonly authenticator: Authenticator;
   readonly fs: FileSystem;
-  /** Runs this program: see selfCommand. */
+  /** The command that runs this executable (see selfCommand). */
   readonly command: readonly string[];
   readonly logger: Logger;
   /** How long the port of a server may stay in use after the server was killed, in milliseconds. */
@@ -32,7 +32,7 @@ export class LocalServers {
   readonly fs: FileSystem;
   readonly logger: Logger;
   readonly authenticator: Authenticator;
-  /** Absolute. */
+  /** The absolute path of the state directory. */
   readonly stateDirectory: string;
   readonly processes: ProcessTable;
   readonly #options: LocalServersOptions;

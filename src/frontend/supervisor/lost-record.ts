@@ -9,7 +9,7 @@ import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { statusesAt } from "../../net/probe.ts";
 
-/** Long, so that a busy server is not taken for an absent one. A port without a listener refuses at once. */
+/** This timeout is long so that a busy server is not mistaken for an absent one. A closed port fails at once. */
 const STATUS_TIMEOUT_MS = 5000;
 
 /**
@@ -30,7 +30,7 @@ export async function findUnrecordedCluster(
   return (await findByStateFiles(fs, stateDirectory)) ?? (await findByServers(dialer, await seeds(), logger));
 }
 
-/** Resolves to the servers that a frontend without files may take for its own. Those of another frontend's directory are not. */
+/** Resolves to the addresses of the servers that a frontend without files may adopt, excluding those of another frontend. */
 export async function adoptableSeeds(
   { processes, addressOf, authenticator }: LocalServers,
   ids: readonly MemberId[],
@@ -44,7 +44,7 @@ export async function adoptableSeeds(
   return adoptable.map((id) => ({ id, address: addressOf(id) }));
 }
 
-/** The members are the servers that have a state file and those that were members when one of these was created. */
+/** Finds the cluster from the state files. Its members are the files' owners and all members that the files list. */
 async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise<Cluster | null> {
   const identities = await readIdentities(fs, stateDirectory);
   const [clusterId, ...others] = new Set(identities.map((identity) => identity.clusterId));

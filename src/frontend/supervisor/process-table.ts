@@ -1,7 +1,7 @@
 /**
  * Finds the server processes of one state directory and signals them.
  *
- * A process is recognised by its user and its command line (F5): its name is `raftserver<id + 1>`, and its arguments are
+ * A process is recognised by its user and its command line: its name is `raftserver<id + 1>`, and its arguments are
  * `--mode server --id <id> --state-dir <absolute path>`. A remembered pid proves nothing, because the system reuses
  * pids; neither does a port. This also finds servers that an earlier frontend started, that are paused (SIGSTOP), or
  * whose files were deleted.
@@ -16,7 +16,7 @@ const KILL_MS = 3000;
 
 const isLinux = process.platform === "linux";
 
-/** Between the arguments in a CommandLine: /proc keeps arguments with spaces apart, `ps` does not. */
+/** The separator between arguments in a CommandLine. /proc uses NUL, and `ps` uses spaces. */
 const SEPARATOR = isLinux ? "\0" : " ";
 
 /** A server process at the time when the table was read. */
@@ -43,7 +43,8 @@ export class ProcessTable {
   async find(): Promise<readonly ServerProcess[]> {
     const lines = isLinux ? await readProc() : await readPs("-axww");
     const found = lines.flatMap((line) => this.#recognise(line) ?? []);
-    // Any user can start a process with such a command line, and would keep the real server from being started.
+    // Check each process's owner: any user could fake this command line, and so keep the real server from being
+    // started.
     const owner = await stat(this.#stateDirectory).catch(() => null);
     const trusted = new Set([0, process.getuid?.(), owner?.uid]);
     const users = await Promise.all(found.map(({ pid }) => readUser(pid)));
@@ -144,7 +145,7 @@ async function readProc(): Promise<readonly CommandLine[]> {
   return lines.filter((line) => line !== undefined);
 }
 
-/** The command line of a zombie is empty. */
+/** Returns a process's command line, or undefined if it has exited or is a zombie, whose command line is empty. */
 async function readProcEntry(pid: number): Promise<CommandLine | undefined> {
   try {
     const command = await readFile(`/proc/${pid}/cmdline`, "utf8");
@@ -169,7 +170,7 @@ async function hasReleasedFiles(pid: number): Promise<boolean> {
 /** Returns the state letter in /proc/<pid>/stat, "T" for a paused process; null if there is no such process. */
 async function readState(pid: number): Promise<string | null> {
   const stat = await readFile(`/proc/${pid}/stat`, "utf8").catch(() => null);
-  // The name before it may contain spaces and parentheses.
+  // The state follows the last ")", because the process name may itself contain spaces and parentheses.
   return stat === null ? null : stat.charAt(stat.lastIndexOf(")") + 2);
 }
 

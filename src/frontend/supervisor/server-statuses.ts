@@ -42,7 +42,8 @@ export function checkWitnesses({ members }: Cluster, id: MemberId, answers: read
       refuse(
         `every other server must run, and server ${other} does not answer: "raftkv check" prints what works now`,
       );
-    // Without a vote of server `id`, there may be no leader for the other one to catch up with.
+    // Replacing server `id` now would remove another vote, and might leave no leader for the abstaining server to catch
+    // up from.
     if (status?.abstains === true) {
       refuse(
         `server ${other} was replaced and has not caught up yet: wait, then try again; ` +

@@ -51,7 +51,7 @@ export async function setServerAside(
   return (await moveServer(fs, stateDirectory, id, aside)) ? aside : null;
 }
 
-/** Returns the name for what was at `path` until `now`. */
+/** Returns the timestamped path to which a replaced directory is moved. */
 export function replacedPath(path: string, now: Date): string {
   return `${path}.replaced-${now.toISOString().replaceAll(":", "-")}`;
 }
@@ -77,7 +77,7 @@ export async function moveServer(
     await fs.makeDirectory(aside);
     for (const path of files) {
       await moveFile(fs, path, `${aside}${path.slice(stateDirectory.length)}`);
-      // The new name becomes durable before the old one goes.
+      // Sync the destination first, so that the new name is durable before the old one disappears.
       await fs.syncDirectory(aside);
       await fs.syncDirectory(stateDirectory);
     }

@@ -24,7 +24,6 @@ import { hasStateFile, setServerAside } from "./stopped-servers.ts";
 import { checkWitnesses } from "./server-statuses.ts";
 import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 
-/** In milliseconds. */
 export interface SupervisorTimings {
   /** How long StartRaft may take. The contract allows 15 s. */
   readonly startRaftMs: number;
@@ -46,14 +45,14 @@ export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
   /** Called when calls should go to another cluster: null if there is none, "changing" while StartRaft replaces it. */
   readonly onCluster: (cluster: Cluster | "changing" | null) => void;
   readonly timings?: Partial<SupervisorTimings>;
-  /** Another cluster may have the servers' ports, so only processes of this state directory are adopted. */
+  /** Whether another cluster may be using the servers' ports. If so, only processes of this state directory are adopted. */
   readonly sharesMachine?: boolean | undefined;
 }
 
 /**
  * Starts, adopts and stops the server processes of one state directory.
  *
- * Operations run one after the other, so that no id ever gets two processes (F1). Only the wait for a started server
+ * Operations run one after the other, so that no id ever gets two processes. Only the wait for a started server
  * happens outside of that queue: servers read their logs at the same time. A server that dies stays dead until
  * StartServer.
  */
@@ -63,7 +62,7 @@ export class Supervisor {
   readonly #local: LocalServers;
   readonly #lock: FrontendLock;
   readonly #stop = new AbortController();
-  /** With the members that its leader last described. */
+  /** The supervised cluster, with the members that its leader last reported. */
   #cluster: Cluster | null = null;
   /** Settles when the last operation in the queue has ended. */
   #last: Promise<unknown> = Promise.resolve();
