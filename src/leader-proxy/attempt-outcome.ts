@@ -1,4 +1,4 @@
-/** What a server's answer to one attempt means for the client call. Pure. */
+/** Classifies a server's reply to one attempt: final, safe to retry, or of unknown outcome. */
 import { RaftKvError } from "../base/errors.ts";
 import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { STATUS, type GrpcError } from "../net/grpc/status.ts";
@@ -10,7 +10,7 @@ export type AttemptOutcome =
   | { readonly kind: "answered"; readonly reply: FrontendReply }
   /**
    * The call has no answer yet, and may be sent to another leader. `doubtful`: the write may have taken effect, or still
-   * may (C2). `reason`: the leader's explanation, as when its disk is full; null if it gave none.
+   * may. `reason`: the leader's explanation, as when its disk is full; null if it gave none.
    */
   | { readonly kind: "unserved"; readonly doubtful: boolean; readonly reason: string | null };
 
@@ -36,8 +36,8 @@ export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
 }
 
 /**
- * Returns what the answer to a call of an etcd client means. An error has the code OK if the client may get it even
- * after a doubtful attempt.
+ * Classifies the reply to a forwarded etcd call. An error gets the code OK if it is final even when an earlier
+ * attempt's outcome is unknown.
  */
 export function passedOutcome(
   answer: Buffer | null,
@@ -52,17 +52,17 @@ export function passedOutcome(
 }
 
 /**
- * Returns whether the error is a verdict of the state machine, which recognises a repeated write. Any other refusal says nothing
- * of earlier attempts, and may even be their effect (C8).
+ * Returns whether the error comes from the state machine, which deduplicates retries. Any other error says nothing
+ * about earlier attempts, and may even be caused by them.
  */
 export function coversEarlierAttempts(error: GrpcError): boolean {
   return reasonOf(error) === "verdict";
 }
 
-/** Returns whether a call that has ended so is sent again. */
+/** Returns whether a call that failed with this error should be retried. */
 export function isUncertain(error: GrpcError): boolean {
   const reason = reasonOf(error);
-  // Another member has an intact copy.
+  // Retry after a damaged value, because another member has an intact copy.
   if (reason === "damaged") return true;
   return UNCERTAIN.has(error.status) && reason !== "answerLost";
 }

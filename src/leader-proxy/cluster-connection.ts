@@ -32,7 +32,7 @@ export interface ClusterConnectionOptions {
 }
 
 const STATUS_TIMEOUT_MS = 500;
-/** Between two rounds of the search for a leader. */
+/** The pause between two rounds of the search for a leader. */
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 interface Watcher {
@@ -48,7 +48,7 @@ interface Watcher {
  * counts, and of two leaders the one with the higher term: what it knows about others may be out of date.
  */
 export class ClusterConnection {
-  /** The members that did not respond to the last `observe`, with the time of day at which they first did not. */
+  /** The members that did not respond to the last `observe`, each with the wall-clock time of its first missed poll. */
   silentSince: ReadonlyMap<MemberId, number> = new Map();
   readonly #onMembers: (cluster: Cluster) => void;
   readonly #members: KnownMembers;

@@ -3,9 +3,9 @@ import type { MemberId } from "../engine/raft/entry.ts";
 
 /** A cluster as seen from outside. Its leader may know newer members. */
 export interface Cluster {
-  /** Every StartRaft creates a new one. */
+  /** The cluster's id. Every StartRaft generates a new one. */
   readonly clusterId: string;
-  /** At least one. Each has its address. */
+  /** The members, each with its address filled in. Never empty. */
   readonly members: Configuration;
 }
 

@@ -8,12 +8,12 @@ import { ClusterConnection, type ClusterConnectionOptions } from "./cluster-conn
 import { failedReply, type FrontendReply } from "./frontend-reply.ts";
 
 const STATUS_TIMEOUT_MS = 500;
-/** Well below the 1 s that a liveness probe of Kubernetes waits. */
+/** How long an urgent health check waits for the leader: well below the 1 s timeout of a Kubernetes liveness probe. */
 const URGENT_MS = 300;
 
 /** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
 export class CurrentCluster {
-  /** Of the process that routes the calls. */
+  /** The credentials of the process that routes the calls. */
   readonly authenticator: Authenticator;
   readonly #options: Omit<ClusterConnectionOptions, "cluster" | "dialer">;
   /** Whether a cluster is being started or searched for. */
@@ -29,7 +29,7 @@ export class CurrentCluster {
     this.#options = options;
   }
 
-  /** null: there is no cluster now. */
+  /** The connection to the cluster, or null if there is no cluster now. */
   get connection(): ClusterConnection | null {
     return this.#connection;
   }
@@ -81,7 +81,10 @@ export class CurrentCluster {
     );
   }
 
-  /** Asks the leader for its problems, which are those of a frontend's clients. With `isUrgent`, a silent leader has none. */
+  /**
+   * Returns the leader's problems, which also affect the frontend's clients. With `isUrgent`, returns none if the
+   * leader is slow to reply.
+   */
   problems(isUrgent: boolean): Promise<readonly Problem[]> {
     const asked = this.#leaderStatus().then((leader) =>
       leader === null ? [NO_LEADER] : serverProblems(leader),

@@ -40,7 +40,8 @@ export class KnownMembers {
     if (members.length === 0) return "nothing";
     const isLatest = term > this.#term || (term === this.#term && configurationIndex >= this.#index);
     if (role === "leader" && isLatest) return this.#follow(members, term, configurationIndex);
-    // A lower index in a later term is news: the next leader may have truncated a change (M3).
+    // Ignore a report only if both term and index are old: a later leader may have truncated a change, which lowers the
+    // index.
     if (term <= this.#term && configurationIndex <= this.#index) return "nothing";
     const known = new Set(this.servers.map(placeOf));
     const candidates = members

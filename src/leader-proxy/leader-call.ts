@@ -1,9 +1,11 @@
 /**
  * Sends one call to the leader, across leader changes, until its deadline.
  *
- * The known leader gets the call with all the time that is left: a slow leader is not asked twice. After 250 ms without an
- * answer, the other servers are asked whether one of them leads by now. The call is sent again only if one does, or if the
- * connection breaks (F7).
+ * The known leader gets all the remaining time, so a slow leader is not asked twice. After 250 ms without a reply, the
+ * servers are polled for a new leader. The call is resent only if there is one, or if the connection breaks.
+ *
+ * Example: leader 0 freezes on a call with a 5 s deadline. Polling starts at 250 ms, and finds at 600 ms that server 2
+ * leads. Server 2 gets the call with the remaining 4.4 s.
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
@@ -23,7 +25,7 @@ export interface LeaderCall {
   readonly send: SendAttempt;
   /** The outcome of an attempt that is abandoned without an answer. */
   readonly abandoned: AttemptOutcome;
-  /** Whether the call may be sent again after a doubtful attempt. */
+  /** Whether the call may be retried after an attempt whose outcome is unknown. */
   readonly repeatable: boolean;
 }
 
@@ -31,16 +33,16 @@ export type CallResult = { readonly kind: "answered"; readonly reply: FrontendRe
 
 export interface UnservedCall {
   readonly kind: "unserved";
-  /** Whether an attempt may have taken effect, or still may (C2). */
+  /** Whether an attempt may have taken effect, or still may. */
   readonly doubtful: boolean;
   readonly why: string;
-  /** No leader was found to send it to. */
+  /** Whether the call was never sent, because no leader was found. */
   readonly isUnsent?: boolean;
 }
 
 /** When to look for another leader if the known one has not answered. */
 const SUSPICION_MS = 250;
-/** Between attempts that failed at once. */
+/** The pause between failed attempts. */
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 export async function callLeader(
@@ -84,7 +86,7 @@ export function unservedReply({ doubtful, why }: UnservedCall): FrontendReply {
     : failedReply("UNAVAILABLE", `${why}: nothing was done; see "raftkv status"`);
 }
 
-/** Returns a refusal without its closing "nothing was written" or the like, which is true of the refused attempt only (C2). */
+/** Strips a trailing "nothing was written" or similar from an error, because that holds only for the last attempt. */
 function causeOf(refusal: string): string {
   return refusal.replace(/[:;] nothing was (?:written|changed|done)\b.*$/, "");
 }

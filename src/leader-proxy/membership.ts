@@ -22,12 +22,15 @@ const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
 /** How long a change may take to show in the frontend's view of the cluster. */
 const REFRESH_MS = 1000;
-/** Between two attempts of `admit`. */
+/** The pause between two attempts of `admit`. */
 const PAUSE_MS = 100;
 /** How often `admit` tries to add a server that the leader refuses. The reason may be another change in progress. */
 const MAX_REFUSALS = 3;
 
-/** The replies contain every failure. `callerMs` is the time until the caller gives up; null: no limit. */
+/**
+ * Sends membership changes, and reports failures in the replies. `callerMs` is the caller's remaining time, or null
+ * without a deadline.
+ */
 export class Membership {
   readonly #current: CurrentCluster;
   #lastAdmission: Promise<unknown> = Promise.resolve();
@@ -61,7 +64,8 @@ export class Membership {
     };
     const reply = await this.#change(transfer, callerMs);
     if (reply.code !== "UNKNOWN_OUTCOME" || to === null) return reply;
-    // An attempt is abandoned when another server leads, which here is the aim.
+    // A leader change makes the outcome look unknown, but it is the goal of a transfer. So check which server leads
+    // now.
     const leader = await this.#current.connection?.waitForLeader(deadlineIn(REFRESH_MS));
     return leader?.id === to ? { ...OK_REPLY, value: encodeText(String(to)) } : reply;
   }
@@ -99,7 +103,7 @@ export class Membership {
           : changeWith("PromoteMember", { arg: id }, credentials);
       const reply = await changeMembers(cluster, change, { ms: remainingMs(deadline), deadline });
       if (reply.code === "OK") return;
-      // A member that cannot be promoted yet is only behind.
+      // Count only rejected additions. A rejected promotion just means that the member is still catching up.
       if (member === null && reply.code === "FAILED_PRECONDITION") refusals += 1;
       const isFinal =
         refusals === MAX_REFUSALS || reply.code === "INVALID_ARGUMENT" || reply.code === "PERMISSION_DENIED";
@@ -147,13 +151,13 @@ async function changeMembers(
   return result.reply;
 }
 
-/** As putOutcome, but a leader that does not know the outcome of a change has explained it, and is believed. */
+/** Classifies a reply like putOutcome, but treats the leader's UNKNOWN_OUTCOME as final, to keep its explanation. */
 function changeOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError || result.code !== "UNKNOWN_OUTCOME") return putOutcome(result);
   return { kind: "answered", reply: failedReply(result.code, result.error) };
 }
 
-/** A failed transfer is not tried again: no writes are served while it lasts. */
+/** Classifies the reply to a leadership transfer. A failed transfer is not retried, because each attempt blocks writes. */
 function transferOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError) return putOutcome(result);
   if (result.success) {

@@ -9,7 +9,7 @@ import { GrpcError } from "../net/grpc/status.ts";
 /** The reason with which a member refuses Status until it serves. The message is MemberStatus.waitsFor. */
 export const STARTING_REASON = "starting";
 
-/** Returns what a member waits for that has refused Status with this error; null if no member has answered. */
+/** Returns what a starting member is waiting for, from its Status error. Returns null for any other error. */
 export function waitsForOf({ cause }: RaftKvError): string | null {
   return cause instanceof GrpcError && cause.reason === STARTING_REASON ? cause.message : null;
 }
@@ -41,7 +41,7 @@ export class ServerClients {
     this.setServers(members);
   }
 
-  /** One for each address of each server. */
+  /** One connection for each address of each server. */
   get connections(): readonly ServerConnection[] {
     return this.#connections;
   }
@@ -75,7 +75,7 @@ export class ServerClients {
     return (await this.answer(id, timeoutMs)).status;
   }
 
-  /** As `status`, with what runs at the address if there is no status. */
+  /** Asks a server for its status. If there is none, `instead` explains what was found at its address. */
   async answer(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
     const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
     if (answer === undefined) return { id, status: null };
@@ -114,7 +114,7 @@ export class ServerClients {
     return status.id === id && status.clusterId === this.#clusterId;
   }
 
-  /** Outstanding calls still get their answers. */
+  /** Closes all connections. Outstanding calls still get their replies. */
   close(): void {
     for (const { client } of this.#connections) client.close();
   }
