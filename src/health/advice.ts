@@ -1,6 +1,6 @@
 /**
  * The next command for each state that needs an operator, and what it loses. `raftkv check`, the dashboard and the members that refuse to
- * start all take their advice from here. What stands in double quotes can be pasted into a shell.
+ * start all take their advice from here. Text in double quotes can be pasted into a shell.
  */
 import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-version.ts";
 import { majority } from "../engine/raft/quorum.ts";
@@ -14,7 +14,7 @@ import { type ArchiveSteps, archiveLocation, choiceText } from "./archive-choice
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
 
-/** More revisions than a cluster can have lost. */
+/** The recommended --bump-revision, which exceeds the number of revisions that a cluster can have lost. */
 export const ADVISED_BUMP = 1_000_000_000;
 
 const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_BUMP), "--mark-compacted"];
@@ -22,7 +22,7 @@ const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
 const NO_ADVICE_YET =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
-/** A cluster as it is seen now, and how commands reach it. */
+/** The input for advice: the members' current statuses, and the connection flags for suggested commands. */
 export interface Situation {
   readonly members: readonly MemberStatus[];
   readonly flags: CallFlags;
@@ -38,7 +38,7 @@ export function spareVoters(members: readonly MemberStatus[]): number {
   return voters.filter(canVote).length - majority(voters.length);
 }
 
-/** Returns what follows the name of a member without a status. It may run all the same, behind a firewall or paused. */
+/** Describes a member that returned no status, as text to follow its name. It may still be running, firewalled or paused. */
 export function absenceText(situation: Situation, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
@@ -59,7 +59,7 @@ export function absenceText(situation: Situation, member: MemberStatus): string 
   return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;
 }
 
-/** Returns how a stopped member gets new files, as the end of a sentence; null if the others are no majority, so that nothing would work. */
+/** Returns the end of a sentence on how to replace a stopped member's files, or null if the other voters lack a quorum. */
 export function replacementAdvice({ members, flags }: Situation, member: MemberStatus): string | null {
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
@@ -91,7 +91,7 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
   return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
 }
 
-/** Returns the sentences for a cluster without a majority. */
+/** Returns recovery advice for a cluster that has lost its quorum. */
 export function majorityAdvice({ members }: Situation, naming: Naming = byId(members)): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
@@ -101,7 +101,7 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
       ? "the member with the most complete log"
       : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
   const isSupervised = members.every(({ supervised }) => supervised);
-  // The flag acts only if the previous start did not have it (B6).
+  // --force-new-cluster is ignored if the previous start also had it, so advise deleting its marker file first.
   const mark = survivor?.vitals?.forceMark;
   const unmark = mark
     ? `run ${quotedCommand("rm", mark)} on the machine of ${naming.target(survivor.id)}, `
@@ -130,7 +130,10 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
   );
 }
 
-/** `supervised` is the number of members that a frontend starts; null: each has a command of its own. */
+/**
+ * Returns instructions for restoring an archive. `supervised` is the member count under a frontend, or null without a
+ * frontend.
+ */
 export function manualArchiveSteps(location: string, supervised: number | null): ArchiveSteps {
   const restore =
     supervised === null
@@ -151,7 +154,7 @@ function bestSurvivor(statuses: readonly ServerStatus[]): ServerStatus | null {
   );
 }
 
-/** A member that waits with damaged files reports no log, and may have the best one. */
+/** Returns advice to inspect members that wait with damaged files. They report no log position, but may have the longest log. */
 function unrankedAdvice(
   members: readonly MemberStatus[],
   survivor: ServerStatus | null,
@@ -163,7 +166,7 @@ function unrankedAdvice(
   return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.mention(waiting, " or ")}, force that one instead. `;
 }
 
-/** Returns the sentences for a member with damaged files, in case no other member can ever supply the data. */
+/** Returns advice for a member with damaged files, in case no other member can supply the data. */
 export function damagedAdvice(stateDirectory: string, stateFile: string): string {
   return (
     `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
@@ -176,7 +179,7 @@ export function salvageAdvice(stateFile: string): string {
   return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
 }
 
-/** Returns the sentences for a member whose files must not be used again. */
+/** Returns advice on replacing a member whose files must not be used again. */
 export function discardAdvice(situation: Situation, id: number): string {
   const member = situation.members.find((each) => each.id === id);
   const replacement = member === undefined ? null : replacementAdvice(situation, member);
@@ -185,7 +188,7 @@ export function discardAdvice(situation: Situation, id: number): string {
   return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
 }
 
-/** Returns the sentences for a cluster that lacks the keys of a history in the archive with this name. */
+/** Returns advice for a cluster that started empty although the archive `name` holds the keys of its predecessor `history`. */
 export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
   const location = archiveLocation(name);
   const source = ["--from-cluster", history, ...BUMP_FLAGS];

@@ -1,7 +1,7 @@
-/** Compares what a force and a restore would keep, after a cluster has lost its majority. */
+/** Compares how much data --force-new-cluster and a restore from an archive would keep after a loss of quorum. */
 import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 
-/** A working agent reports four times a second. */
+/** A backup agent counts as absent after this long without a report. It normally reports four times a second. */
 const SILENT_MS = 5000;
 
 export interface SurvivingLog {
@@ -14,7 +14,7 @@ export interface SurvivingLog {
 export interface ArchiveSteps {
   /** The quoted command that prints the archive's status as JSON. */
   readonly status: string;
-  /** Follows "To restore it instead,". */
+  /** The restore instructions, worded to follow "To restore it instead,". */
   readonly restore: string;
 }
 
@@ -24,13 +24,16 @@ export function isSilent({ reportAgeMs = Infinity }: ArchiveReach): boolean {
   return reportAgeMs >= SILENT_MS;
 }
 
-/** The name of a bucket may end with its endpoint. A name of --name does not tell where the archive is. */
+/**
+ * Returns the S3 URL or path in an archive's name, without any endpoint. Returns the placeholder "ARCHIVE" for a custom
+ * --name.
+ */
 export function archiveLocation(name: string): string {
   const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
   return bucket ?? (name.startsWith("/") ? name : "ARCHIVE");
 }
 
-/** Returns sentences. `reports` has what each member knows of each archive. */
+/** Explains whether the surviving log or an archive has more data. `reports` holds each member's view of each archive. */
 export function choiceText(
   survivor: SurvivingLog,
   reports: readonly ArchiveReach[],

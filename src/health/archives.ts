@@ -1,4 +1,4 @@
-/** What the members know of the archives of continuous backups (K7). An archive of which they know nothing is a problem. */
+/** Derives the health of continuous-backup archives from the members' reports. An archive whose state is unknown is a problem. */
 import { ACCEPTED_LOSS, type ArchiveStatus } from "../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
@@ -6,7 +6,7 @@ import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 import { emptiedAdvice } from "./advice.ts";
 import { isSilent } from "./archive-choice.ts";
 
-/** A working agent stays within a second or two of its interval. */
+/** An archive is behind when its lag exceeds its interval by this much. A healthy agent stays within a second or two. */
 const BEHIND_MS = 10_000;
 const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
 
@@ -15,24 +15,25 @@ type Warning = readonly [
   text: string,
 ];
 
-/** Returns each archive once. Members that lack a leader or recent reports count only if all do. */
+/** Merges the members' views into one status per archive, preferring members that have a leader and recent reports. */
 export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
   const told = preferring(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
   );
-  // Release 0.4 takes such a record for an archive.
+  // Skip the markers of accepted data loss, which release 0.4 reports as archives.
   const real = told.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
-  // Agents are upgraded after the members, and `check` must pass between two of those.
+  // Flag an old agent only once all members are upgraded: agents are upgraded last, and `raftkv check` must pass
+  // meanwhile.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const attended = preferring(all, (each) => !isSilent(each));
     const informed = preferring(attended, ({ mayLagMore }) => !mayLagMore);
-    // Members of release 0.5 know of no gaps.
+    // Take the gaps from any member that reports them, because release 0.5 does not.
     const gaps = attended.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
-    // The proof must be from the member whose lag counts: another one may have a later report.
+    // Take the test restore's age from the same member as the lag, because another member may have a later report.
     const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
       (a, b) => (b.lagMs > a.lagMs ? b : a),
     );
@@ -51,7 +52,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
 export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FLAGS): readonly Warning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  // The members do not know the keys and the retention of the agent, and a command without those would do harm.
+  // Suggest no command line: members do not know the agent's encryption keys and retention, and omitting them would do
+  // harm.
   const advice = isSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
@@ -77,7 +79,7 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // The other histories are not to be moved away before this one is proven.
+  // Advise moving the archive's other histories away only after this one has passed a test restore.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;
@@ -97,7 +99,7 @@ export function gapNotes(members: readonly MemberStatus[]): readonly string[] {
   return archivesOf(members).flatMap((archive) => gapNote(archive) ?? []);
 }
 
-/** Returns the state of an archive with its evidence, in one line. */
+/** Returns one line with an archive's lag and its last test restore. */
 export function archiveText(archive: ArchiveStatus): string {
   const { name, proofAgeMs } = archive;
   const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
@@ -117,7 +119,7 @@ function isRestorable(archive: ArchiveStatus): boolean {
   return !archive.mayLagMore && archive.fault === "" && !isSilent(archive);
 }
 
-/** Members of release 0.3 report only a lag. */
+/** Returns an archive status for a release 0.3 member, which reports only the lag. */
 function unnamed(lagMs: number): ArchiveStatus {
   return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }

@@ -2,7 +2,10 @@
 import { CLOCK_TOLERANCE_MS, isImpossible } from "../engine/kv/history/time-search.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 
-/** Returns texts that follow the name of a member. `callerMs` is the time of day when the statuses arrived; null: unknown. */
+/**
+ * Returns clock warnings, worded to follow a member's name. `callerMs` is the caller's time when the statuses arrived,
+ * or null.
+ */
 export function clockWarnings(
   { timeOfDayMs }: ServerStatus,
   servers: readonly ServerStatus[],
@@ -10,7 +13,7 @@ export function clockWarnings(
 ): readonly string[] {
   if (timeOfDayMs === undefined) return [];
   const times = servers.flatMap((server) => server.timeOfDayMs ?? []).toSorted((a, b) => a - b);
-  // A member that the caller contradicts is reported itself, and is no measure for the others.
+  // Compare only against clocks that agree with the caller's. The other members get their own warning.
   const credible = times.filter((timeMs) => !differ(timeMs, callerMs ?? timeMs));
   const [other, otherMs] =
     callerMs !== null && differ(timeOfDayMs, callerMs)

@@ -1,4 +1,4 @@
-/** Writes the commands that messages advise. */
+/** Formats the shell commands that health messages suggest. */
 
 /** The flags with which each program reaches the cluster. They never have a password. */
 export interface CallFlags {
@@ -6,7 +6,7 @@ export interface CallFlags {
   readonly etcdctl: readonly string[];
 }
 
-/** For readers whose connection is not known: those of the dashboard, of probes and of events. */
+/** No connection flags, for the dashboard, probes and events, where the reader's way to connect is unknown. */
 export const NO_FLAGS: CallFlags = { raftkv: [], etcdctl: [] };
 
 type Words = readonly (string | number)[];
@@ -19,7 +19,7 @@ export function etcdctl(flags: CallFlags, ...words: Words): string {
   return quotedCommand("etcdctl", ...words, ...flags.etcdctl);
 }
 
-/** Returns words for a shell, in the double quotes that set them off from a sentence. */
+/** Returns a shell-escaped command in double quotes, for use within a sentence. */
 export function quotedCommand(...words: Words): string {
   return `"${words.map(String).map(shellWord).join(" ")}"`;
 }
@@ -28,7 +28,7 @@ export function shellWord(text: string): string {
   return /^[\w=,.:/@+-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`;
 }
 
-/** Returns the sentences on how to make room in the store. */
+/** Returns advice on freeing space in the store. */
 export function spaceAdvice(flags: CallFlags, revision: number | undefined): string {
   const compact = revision === undefined ? "A compaction" : etcdctl(flags, "compact", revision);
   return `${raftkv(flags, "du")} shows which keys take the space. ${compact} frees that of the keys deleted so far, and loses the history.`;

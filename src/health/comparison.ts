@@ -1,25 +1,29 @@
 /**
- * Finds out whether all members have the same state (D6). Writes may go on meanwhile.
+ * Checks whether all members have the same state, while writes continue.
  *
  *   1. Each member makes a linearizable read, and reports its revision.
- *   2. Each reads again. Now it must have the highest of those revisions.
- *   3. Each hashes its keys at that revision. A compaction or an election in between starts all over.
- *   4. Each hashes the rest of its state. That has no history, so they must meet at an entry that none has applied yet.
+ *   2. Each reads again, and must now have reached the highest of those revisions.
+ *   3. Each hashes its keys at that revision. A compaction or an election in between restarts the comparison.
+ *   4. Each hashes its other state (users, leases). That has no history, so all hash it at an agreed upcoming log
+ *      index.
+ *
+ * Example: the first reads return 100, 102 and 101. All members hash revision 102, and one whose second read still
+ * returns 101 is reported as different.
  */
 import { askAll } from "../base/ask-all.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import type { MemberVerdict } from "../net/wire/wire.ts";
 
-/** For so long, a comparison without a result is repeated. */
+/** How long an inconclusive comparison is retried. */
 const RETRYING_MS = 3000;
 const PAUSE_MS = 100;
-/** How many entries ahead the members try to meet. One of these fits each rate of writes. */
+/** Offsets from the highest applied index at which to hash, tried in order. A higher write rate needs a larger offset. */
 const LEADS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface KeyHash {
   readonly hash: number;
-  /** Only hashes with the same basis can be compared. */
+  /** The compacted revision or log index that the hash depends on. Only hashes with the same basis are comparable. */
   readonly basis: number;
 }
 
@@ -28,10 +32,10 @@ export interface MemberCalls {
   /** Makes a linearizable read at the member, and resolves to its revision after that. */
   read(id: number): Promise<number>;
   hash(id: number, revision: number): Promise<KeyHash>;
-  /** Absent while a member is of release 0.3 or earlier. */
+  /** The calls for comparing state other than keys. Absent if a member runs release 0.3 or earlier. */
   readonly rest?: {
     appliedIndex(id: number): Promise<number>;
-    /** The basis is the entry after which the member has hashed, which may be another one. */
+    /** Hashes the non-key state at `index`. The result's basis is the index actually used, which may differ. */
     hash(id: number, index: number): Promise<KeyHash>;
   };
 }

@@ -5,7 +5,7 @@ import { byId, type Naming } from "./naming.ts";
 
 type PeerFailure = ServerStatus["peerFailures"][number];
 
-/** The others need up to this long to notice that a member is back. */
+/** Connection failures to a member are ignored for this long after its start, because its peers need time to reconnect. */
 const SETTLING_MS = 5000;
 
 /** Returns whether a member without a status may well be running. */
@@ -31,7 +31,10 @@ export function failureText({ cause, detail }: PeerFailure, address: string): st
   return `${detail}. ${remedies[cause] ?? "Check the network and the firewalls between them."}`;
 }
 
-/** Returns what follows the name of a server, for each running member that it cannot connect to. The next election may need that link. */
+/**
+ * Returns a warning, worded to follow a server's name, for each running member that it cannot reach. An election may
+ * need that link.
+ */
 export function linkWarnings(
   { peerFailures = [] }: ServerStatus,
   members: readonly MemberStatus[],

@@ -1,10 +1,10 @@
-/** What has happened to a member that works now (server/recording/incidents.ts). The texts follow the name of the member. */
+/** Warnings and notes on a running member's past incidents (server/recording/incidents.ts), worded to follow its name. */
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import type { ServerStatus } from "../../proto/raft.ts";
 
-/** Fewer can be a power cut and a reboot. */
+/** This many crashes in a day cause a warning. Fewer may be just a power cut and a reboot. */
 const REPEATED_CRASHES = 3;
-/** A member that has run for so long has recovered. */
+/** The crash warning ends once a member has been up for this long. */
 const STABLE_MS = 3_600_000;
 
 const LOSSY_STARTS: Readonly<Record<string, string>> = {
@@ -77,7 +77,7 @@ export function incidentNotes(server: ServerStatus, flags: CallFlags): readonly 
   ];
 }
 
-/** Each directory gets its own file, so that one command does not overwrite the result of another. */
+/** Returns the command that backs up a set-aside directory. Each directory gets its own output file, so none is overwritten. */
 function saveOldFiles({ id }: ServerStatus, path: string): string {
   return quotedCommand(
     "raftkv",

@@ -1,4 +1,4 @@
-/** The calls of comparison.ts. Members of earlier releases answer them, too. */
+/** The RPCs with which comparison.ts reads and hashes members' state. Members of earlier releases support them too. */
 import { RaftKvError } from "../base/errors.ts";
 import { MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
@@ -21,7 +21,7 @@ export const STATE_HASH_HEADER = "raftkv-state-hash";
 
 const READ_MS = 3000;
 const HASH_MS = 100_000;
-/** No comparison takes longer. */
+/** The overall timeout of a comparison. */
 export const COMPARISON_MS = 120_000;
 
 interface Client {
@@ -75,7 +75,7 @@ export async function compareAt(
 }
 
 async function read(client: Client): Promise<number> {
-  // Unlike etcd's Range, it is also for learners.
+  // Use the native Get, because learners serve it, unlike etcd's Range.
   const { code, error } = await client.rpc.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },

@@ -1,7 +1,7 @@
 import { hexIdOf } from "../engine/storage/member-ids.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 
-/** Adds the names and the ids of etcd's API, also to members that do not respond. The server that has applied the most knows best. */
+/** Adds each member's name and etcd id, even if it is unreachable, preferring the most up-to-date server's data. */
 export function withNames(members: readonly MemberStatus[]): readonly MemberStatus[] {
   const servers = members
     .flatMap(({ server }) => server ?? [])

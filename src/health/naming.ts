@@ -38,7 +38,7 @@ export function byName(members: readonly NamedMember[]): Naming {
   };
 }
 
-/** Returns what follows "Server 2". A default name would only repeat that. */
+/** Returns " (NAME)" to append to "Server 2", or "" for a default name such as "server-2". */
 export function nameSuffix(members: readonly NamedMember[], id: number): string {
   const name = members.find((member) => member.id === id)?.name;
   return name && name !== `server-${id}` ? ` (${name})` : "";

@@ -22,7 +22,7 @@ import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./comman
 import { incidentNotes, incidentWarnings } from "./incidents.ts";
 import { byId, type Naming } from "./naming.ts";
 
-/** The most severe first. An error means that writes fail, at one server or at all. */
+/** All problem kinds, the most severe first. "error" means that writes fail on one server or on all. */
 const KINDS = {
   noMajority: { severity: "error", title: "No majority" },
   corrupt: { severity: "error", title: "Alarm CORRUPT" },
@@ -79,9 +79,9 @@ export type ProblemKind = keyof typeof KINDS;
 export interface Problem {
   readonly kind: ProblemKind;
   readonly severity: "error" | "warning";
-  /** The state of a cluster whose most severe problem this is. */
+  /** The headline shown for the cluster when this is its most severe problem. */
   readonly title: string;
-  /** null: it is a problem of the whole cluster. */
+  /** The affected server, or null for a cluster-wide problem. */
   readonly serverId: number | null;
   /** What is wrong, and what to do. */
   readonly text: string;
@@ -107,7 +107,7 @@ export type ServerHealth = Pick<
   | "takenOver"
 >;
 
-/** Deleting keys helps against these. The most severe one says how. */
+/** Problems that deleting keys can fix. Only the most severe one gets the advice on freeing space. */
 const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
   "noSpace",
   "diskFull",
@@ -117,7 +117,7 @@ const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
   "indexLow",
 ]);
 
-/** The members report at different moments, so under load they differ by fewer entries than this. */
+/** A member is behind if it lags by this many entries. Smaller gaps are normal under load, as statuses are not simultaneous. */
 const BEHIND_ENTRIES = 10_000;
 
 export const NO_LEADER: Problem = problem(
@@ -143,20 +143,20 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
 export function clusterProblems(
   members: readonly MemberStatus[],
   callerMs: number | null = null,
-  /** Of `compareMembers`, if it has run. */
+  /** The results of `compareMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
   flags: CallFlags = NO_FLAGS,
   naming: Naming = byId(members),
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
-  // A server that is behind may still have an alarm that has ended.
+  // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
   const latest = latestOf(members);
   const situation = { members, flags };
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
     if (server === null) {
-      // Such a member refuses to start, and the problem of its alarm has the advice.
+      // A diverged member refuses to start. Its CORRUPT alarm already carries the advice.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
       const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
       return [problem("unreachable", id, `${naming.subject(id)} ${text}`)];
@@ -207,7 +207,7 @@ function limitProblem(flags: CallFlags): Problem {
   return problem("limitRefuses", null, text);
 }
 
-/** Returns what an operator should know, but need not act on. For example, a rate is set to delay calls, and may do so all day. */
+/** Returns notes that need no action, such as a rate limit that is delaying calls as intended. */
 export function clusterNotes(
   members: readonly MemberStatus[],
   flags: CallFlags = NO_FLAGS,
@@ -267,7 +267,10 @@ function withoutLeader(situation: Situation, naming: Naming): Problem {
   );
 }
 
-/** A leader without a majority steps down (E8), and a voter soon gives up a leader that it does not hear. */
+/**
+ * Returns whether an unresponsive member may be a slow leader, because a voter still follows it. A leader without a
+ * quorum would step down, and voters soon abandon a dead one.
+ */
 function maySlowlyLead(
   { id, server, failure, waitsFor, otherServer }: MemberStatus,
   { members }: Situation,
@@ -276,12 +279,12 @@ function maySlowlyLead(
   return members.some((each) => canVote(each) && each.server?.leaderId === id);
 }
 
-/** What one address of a command has answered. */
+/** The cluster found at one of the addresses given to a command. */
 export interface ServedCluster extends Pick<ClusterStatus, "clusterId" | "members"> {
   readonly address: string;
 }
 
-/** Returns the problem that two addresses serve different clusters. `flags` reach the stranger. */
+/** Returns the problem that two addresses serve different clusters. `flags` connect to the unexpected one. */
 export function strangerProblem(main: ServedCluster, stranger: ServedCluster, flags: CallFlags): Problem {
   const serves = ({ address, clusterId, members }: ServedCluster): string =>
     `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${latestOf(members)?.keys ?? "unknown"})`;

@@ -32,8 +32,8 @@ export function committedIndexOf(members: readonly MemberStatus[]): number {
 }
 
 /**
- * `committedIndex` is from an earlier status than `members`: under load, every follower lacks the latest entries. A voter has caught
- * up if its log reaches that index.
+ * Decides whether member `id` can stop safely. A voter has caught up if its log reaches `committedIndex`, which must
+ * come from an earlier poll than `members`: under load, every follower lacks the very latest entries.
  */
 export function stopVerdict(
   members: readonly MemberStatus[],

@@ -1,4 +1,4 @@
-/** The problems that a member's vitals announce, before any call fails. */
+/** Early warnings about a member's disk, memory, connections and certificates, raised before calls fail. */
 import { LOW_DISK_BYTES } from "../engine/node/upkeep/disk-policy.ts";
 import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
@@ -14,15 +14,15 @@ type Kind =
   | "descriptorsLow"
   | "repaired";
 
-/** The text follows the name of the member. */
+/** A warning, whose text is worded to follow the member's name. */
 type Warning = readonly [kind: Kind, text: string];
 
-/** The share of a limit from which it needs attention. The alert rules use the same. */
+/** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
 const NEAR = 0.9;
-/** A healthy index can stay at 90 % of its limit, where the history is compacted to make room. */
+/** The index has a higher threshold, because it can stay healthy at 90% of its limit, where history is compacted. */
 const INDEX_NEAR = 0.95;
 
-/** Members of earlier releases report only their free disk space. */
+/** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
 export function vitalWarnings(server: ServerStatus): readonly Warning[] {
   const { vitals } = server;
   if (!vitals) return diskWarnings(server);
