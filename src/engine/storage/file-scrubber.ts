@@ -1,6 +1,6 @@
 /**
- * Looks for damage in the files of a running member other than its segments, and knows which of them are still damaged (P13). The
- * member's memory has all that they say, so each can be written anew:
+ * Looks for damage in the files of a running member other than its segments, and knows which of them are still damaged (rule P13). The
+ * member's memory has their content, so each can be replaced:
  *
  *   state file, checkpoint    The next checkpoint replaces both.
  *   log file                  It gets no more entries, and goes with the first checkpoint that covers it.
@@ -20,7 +20,7 @@ import { succeeds } from "./read-outcome.ts";
 import { unusable, corrupted } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
-/** Calls wait while a piece of the log is decoded, which takes far longer than a checksum of as many bytes. */
+/** Chunks are small because decoding the log blocks client requests, and is far slower than a checksum. */
 const PIECE_BYTES = 128 * 1024;
 const PIECE_ENTRIES = 512;
 
@@ -33,7 +33,7 @@ interface DamagedFile {
 export interface SmallFile {
   readonly path: string;
   readonly isDamaged: () => Promise<boolean>;
-  /** Resolves to whether that has worked. */
+  /** Rewrites the file from memory. Resolves to whether the write succeeded. */
   readonly rewrite: () => Promise<boolean>;
 }
 
@@ -59,7 +59,7 @@ export class FileScrubber {
   readonly #files: ScrubbedFiles;
   readonly #smallFiles: SmallFile[] = [];
   #damaged: readonly Damage[] = [];
-  /** The files that are being copied. */
+  /** The damaged files of which a copy is being set aside, by path. */
   readonly #reporting = new Map<string, Promise<void>>();
   #pass: AsyncGenerator<void> | null = null;
 
@@ -80,7 +80,7 @@ export class FileScrubber {
     this.#smallFiles.push(file);
   }
 
-  /** Checks the next piece. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
+  /** Checks the next chunk. Resolves to whether the pass is over. Rejects with RaftKvError "diskFull". One call at a time. */
   async step(): Promise<boolean> {
     const pass = this.#pass ?? this.#checkAll();
     this.#pass = null;
@@ -101,7 +101,7 @@ export class FileScrubber {
     return replaced;
   }
 
-  /** Also called by other readers of a checkpoint. */
+  /** Records that a checkpoint is damaged. Public, because other readers of the file can find damage too. */
   checkpointDamaged(path: string): Promise<void> {
     const isReplaced = (): boolean => this.#files.checkpoint()?.path !== path;
     return this.#report({ what: "checkpoint", path, through: () => 0, isReplaced });
@@ -133,7 +133,7 @@ export class FileScrubber {
     this.onDamage(damage);
   }
 
-  /** Yields after about PIECE_BYTES. */
+  /** Checks every file once, and pauses after about every `PIECE_BYTES`. */
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
     this.#files.endMark.refresh();
@@ -142,7 +142,7 @@ export class FileScrubber {
     for (const pieces of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of pieces) {
         unpausedBytes += bytes;
-        // An entry that is larger than a piece is followed by several pauses.
+        // A large entry is followed by several pauses, to keep the average read rate.
         for (; unpausedBytes >= PIECE_BYTES / 2; unpausedBytes -= PIECE_BYTES) yield;
       }
     }
@@ -171,7 +171,7 @@ export class FileScrubber {
     if (await rewrite()) this.#damaged = [...this.#damaged, damage];
   }
 
-  /** Yields the size of each piece. */
+  /** Verifies the checkpoint's checksum. Yields the size of each chunk read. */
   async *#checkCheckpoint(): AsyncGenerator<number> {
     const checkpoint = this.#files.checkpoint();
     if (checkpoint === null) return;
@@ -189,7 +189,7 @@ export class FileScrubber {
     }
   }
 
-  /** Yields the size of each piece. The log itself reports the entries that it cannot read. */
+  /** Reads all log files, and yields the size of each chunk. The log itself reports unreadable entries. */
   async *#checkLog(): AsyncGenerator<number> {
     const { directory, log } = this.#files;
     const { logFiles, lastIndex } = log;
@@ -210,7 +210,7 @@ export class FileScrubber {
     }
   }
 
-  /** Resolves to whether a part of a file can be read, and passes a test. A file that is gone does. */
+  /** Resolves to whether a range of a file is readable and passes `test`. A missing file passes. */
   async #passes(
     path: string,
     offset: number,

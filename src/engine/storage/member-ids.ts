@@ -5,15 +5,15 @@
  *   a later cluster                    long ids: 64 bits of a hash of the cluster id and the server id
  *   kept from before                   those of etcd after a conversion, and the survivor's after --force-new-cluster
  *
- * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (B1).
+ * All of them follow from a server's identity. So a server knows them before it has any entry, and they never change (rule B1).
  * Requests may name a member by its small id in every cluster.
  */
 import { createHash } from "node:crypto";
 import type { MemberId } from "../raft/entry.ts";
 
-/** The same at all members. The ids in it are hexadecimal, as etcdctl prints them. */
+/** The ids that a cluster has inherited, in hexadecimal as etcdctl prints them. All members store the same. */
 export interface LongIds {
-  /** "": it follows from the cluster id. */
+  /** The inherited etcd cluster id; "" if it is derived from `clusterId`. */
   readonly keptCluster: string;
   readonly keptMembers: readonly { readonly id: MemberId; readonly etcdId: string }[];
 }
@@ -26,7 +26,7 @@ export interface ClusterIds {
 
 export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
 
-/** With this bit, an id has 16 hexadecimal digits: it is no small id, and no part of another id. */
+/** Setting this bit gives an id 16 hexadecimal digits, so it is never a small id or a substring of another id. */
 const LONG = 1n << 60n;
 
 export function smallIdOf(id: MemberId): bigint {
@@ -62,12 +62,12 @@ export function etcdClusterIdOf({ clusterId, longIds }: ClusterIds): bigint {
   return longIds?.keptCluster ? BigInt(`0x${longIds.keptCluster}`) : hashOf(clusterId) | 1n;
 }
 
-/** Returns the field of the identity of a server that becomes a member of the cluster. */
+/** Returns the `longIds` field, if any, to spread into the identity of a joining server. */
 export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readonly longIds?: LongIds } {
   return longIds ? { longIds } : {};
 }
 
-/** Returns the ids of the cluster that `survivor` forces. It keeps its own id, as at etcd. Later members get new ones. */
+/** Returns the ids after --force-new-cluster. As in etcd, `survivor` keeps its member id. Later members get new ones. */
 export function forcedIds(former: ClusterIds, survivor: MemberId): { readonly longIds?: LongIds } {
   const keptMembers = [{ id: survivor, etcdId: hexIdOf(former, survivor) }];
   return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};

@@ -1,6 +1,6 @@
 /**
  * Each cluster version has a file format, because that is what earlier programs check first: they then call a file newer, not
- * damaged. The state file has the format of the highest version in the log or the snapshot (V3). It changes before the entry is
+ * damaged. The state file has the format of the highest version in the log or the snapshot (rule V3). It changes before the entry is
  * appended, and back if a leader replaces the entry.
  */
 import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
@@ -22,7 +22,7 @@ export function versionAt(raisedAt: RaisedAt = [], index: LogIndex = Infinity): 
   return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
-/** Returns `before`, or more of it if the entry or snapshot at `index` has a higher version. */
+/** Returns `before`, extended if the entry or snapshot at `index` raises the cluster version. */
 export function raisedTo(version: number, index: LogIndex, before?: RaisedAt): RaisedAt | undefined {
   const steps = Math.min(version, SUPPORTED_VERSION) - versionAt(before);
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;

@@ -1,4 +1,4 @@
-/** The four outcomes of reading a member's file. Only damage proves that the bytes on the disk are wrong (P4). */
+/** The four outcomes of reading a member's file. Only damage proves that the bytes on the disk are wrong (rule P4). */
 import { RaftKvError } from "../../base/errors.ts";
 import { ReplacedDirectoryError } from "./fs/pinned-file-system.ts";
 
@@ -20,7 +20,7 @@ export function outcomeOf<T>(read: () => Promise<T>): Promise<ReadOutcome<T>> {
   return read().then((value) => ({ kind: "intact", value }), faultOf);
 }
 
-/** Returns what the error of a read means. Throws a bug again. */
+/** Classifies a read error. Rethrows anything but a RaftKvError, because that is a bug. */
 export function faultOf(error: unknown): ReadFault {
   if (!(error instanceof RaftKvError)) throw error;
   if (error.code === "corruption") return { kind: "damaged", error };

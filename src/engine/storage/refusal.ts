@@ -1,7 +1,10 @@
 /** The errors for files that a server must not use. Nothing has been changed when they are thrown. */
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 
-/** An older copy of a server's file lacks entries that the server has acknowledged, or its last vote. */
+/**
+ * The advice in corruption errors. It asks for a current copy, because an older one lacks acknowledged entries or the
+ * last vote.
+ */
 export const ADVICE = "Restore a copy that is up to date, or a backup.";
 
 export const LOST_END_ADVICE =
@@ -13,7 +16,7 @@ export function withoutAdvice(message: string): string {
   return message.replace(`. ${ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
 }
 
-/** The refusal of one file. */
+/** An error that carries the path of the file at fault. */
 export class FileError extends RaftKvError {
   readonly path: string;
 

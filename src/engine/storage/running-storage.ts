@@ -41,12 +41,12 @@ const WRITES_PER_CHECK = 16;
 interface Snapshot {
   readonly info: SnapshotInfo;
   readonly file: FileSum;
-  /** null: the file has the keys itself. */
+  /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segments: readonly SegmentInfo[] | null;
   readonly numbers: readonly number[];
 }
 
-/** One that is not in use yet. `release` ends the hold on its segments. */
+/** A finished snapshot that is not in use yet. `release` ends the hold on its segments. */
 interface Finished extends Snapshot {
   readonly path: string;
   readonly release: () => Promise<void>;
@@ -54,9 +54,9 @@ interface Finished extends Snapshot {
 
 export interface StorageParts {
   readonly fs: FileSystem;
-  /** The same files, for writes that wait while the disk is full (retrying-file-system.ts). */
+  /** The file system for writes that wait while the disk is full (retrying-file-system.ts). */
   readonly retryingFs: FileSystem;
-  /** The same files, for writes that must not use the reserve. */
+  /** The file system for writes that must not use the disk reserve. */
   readonly plainFs: FileSystem;
   readonly directory: string;
   readonly stateFile: StateFile;
@@ -224,7 +224,7 @@ export class RunningStorage implements Storage {
       try {
         return await this.#openStream(snapshot, `${this.#parts.directory}/${snapshot.name}`);
       } catch (error) {
-        // Unless a newer snapshot has replaced it meanwhile, it must be there.
+        // Retry only if a newer snapshot has replaced this one meanwhile.
         if (this.#snapshot === snapshot) throw error;
       }
     }
@@ -235,7 +235,7 @@ export class RunningStorage implements Storage {
     const { fs, directory } = this.#parts;
     const prepared = this.#prepared;
     if (prepared === null) return null;
-    // The write "compact" may wait before or after it renames the file.
+    // A pending "compact" write may or may not have renamed the file yet, so try both names.
     const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
     const path = fs.exists(prepared.path) ? prepared.path : renamed;
     try {
@@ -329,7 +329,7 @@ export class RunningStorage implements Storage {
     const { log, stateFile } = this.#parts;
     assert(through <= snapshot.index, "the snapshot covers the entries that are removed");
     assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
-    // Recovery refuses a log that ends before the snapshot: it must have lost its end.
+    // Sync first, because recovery treats a log that ends before its snapshot as damaged.
     await log.sync();
     await log.compact(through, (names) =>
       this.#useSnapshot(this.#prepared, snapshot, (named, syncName) =>
@@ -343,7 +343,7 @@ export class RunningStorage implements Storage {
     const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
     const raisedAt = raisedTo(version, snapshot.index);
     this.#received = null;
-    // A snapshot that contradicts the log may be less up to date than its end.
+    // A snapshot that conflicts with the log may be behind the log's end, so move the end mark back first.
     if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#parts.endMark.retreat(snapshot);
     const received = { ...snapshotOf(content, numbers), path, release };
@@ -353,7 +353,7 @@ export class RunningStorage implements Storage {
     this.#parts.spareCopies.searchAgain();
   }
 
-  /** Gives a finished snapshot its name, lets `save` name it in the state file, and deletes the one before it. */
+  /** Renames a finished snapshot, lets `save` record it in the state file, and hands the previous one to the retention rule. */
   async #useSnapshot(
     finished: Finished | null,
     position: SnapshotPosition,

@@ -8,7 +8,7 @@ import type { FileSystem } from "./fs/file-system.ts";
 /** The format of all files at cluster version 1 (see raised-format.ts). A server refuses files of a format that it does not know. */
 export const FORMAT = 4;
 
-/** Copies of the damaged files that a start has found, and of those that a running server has. */
+/** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
 export type CopySeries = "damaged" | "damaged-running";
 
 export interface ServerFiles {
@@ -17,7 +17,7 @@ export interface ServerFiles {
   /** A server exists if this file does. */
   readonly stateFile: string;
   readonly stateFileTemporary: string;
-  /** For the log, the snapshots and the lock. */
+  /** The directory with the log, snapshots, segments and lock. */
   readonly directory: string;
   readonly lock: string;
 }
@@ -75,7 +75,7 @@ export function damagedCopyName(number: number, name: string, series: CopySeries
   return `${series}-${number}-${name}`;
 }
 
-/** Returns null if the name is not that of such a copy. */
+/** Returns the number in a name from `damagedCopyName`; null for any other name. */
 export function damagedCopyNumber(name: string, series: CopySeries): number | null {
   const [, found, number] = DAMAGED_COPY.exec(name) ?? [];
   return found === series ? Number(number) : null;
@@ -84,16 +84,16 @@ export function damagedCopyNumber(name: string, series: CopySeries): number | nu
 /** An empty file. A running member has found damage, so the next start reads all values, and not only the newest. */
 export const DAMAGE_MARK = "damage-found";
 
-/** An empty file. The cluster has a later incarnation of the member, so the next start rejoins (P18). */
+/** An empty marker file: the cluster has a later incarnation of the member, so the next start rejoins. */
 export const RETIRED_MARK = "retired";
 
 /** An empty file. Another cluster lists a member at this one's address (server/lifecycle/facts/callers.ts). */
 export const CLAIMED_MARK = "claimed";
 
-/** See log/end-mark.ts. */
+/** The file that records how far the log was synced (log/end-mark.ts). */
 export const END_MARK = "synced-end";
 
-/** See state-file.ts. */
+/** The unsynced copy of the state file (state-file.ts). */
 export const STATE_COPY = "state-copy.json";
 
 export function isRebuildFile(name: string): boolean {
@@ -105,7 +105,7 @@ export function setAsideName(number: number): string {
   return `set-aside-${number}`;
 }
 
-/** Returns null if the name is not that of such a directory. */
+/** Returns the number of a set-aside directory; null for any other name. */
 export function setAsideNumber(name: string): number | null {
   const digits = /^set-aside-([1-9][0-9]{0,8})$/.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
@@ -132,7 +132,7 @@ export function receivedSnapshotName(index: LogIndex): string {
 /** See server/peer-hint.ts. */
 export const PEER_HINT = "peer-hint";
 
-/** What a member remembers for its operators (api/journal/record-file.ts). These files have no data of clients, and outlast a rejoin. */
+/** The member's history of events and metrics (api/journal/record-file.ts). These files have no data of clients, and outlast a rejoin. */
 export const EVENTS_FILE = "events.jsonl";
 export const SERIES_FILE = "series.jsonl";
 
@@ -140,7 +140,7 @@ export function isRecordFile(name: string): boolean {
   return [EVENTS_FILE, SERIES_FILE].some((each) => name === each || name === temporaryPath(each));
 }
 
-/** See corrupt-mark.ts. */
+/** Marker files that keep a diverged member from starting (recovery/corrupt-mark.ts). */
 export const CORRUPT_MARK = "corrupt";
 export const OTHER_HISTORY_MARK = "other-history";
 

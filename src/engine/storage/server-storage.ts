@@ -1,5 +1,5 @@
 /**
- * The files of a server, from creation to deletion.
+ * Creates, opens and erases a server's files. server/lifecycle/ decides how a member starts, and repairs the files if needed.
  *
  *   <stateDir>/server_<i>.json                identity, term, vote, and which of the other files are in use (state-file.ts)
  *   <stateDir>/server_<i>.json.tmp            its next version, being written
@@ -16,6 +16,8 @@
  *   <stateDir>/server_<i>/state-copy.json     a copy of the state file, which may lag
  *   <stateDir>/server_<i>/set-aside-<n>/      files that are no longer used, and not proven to be replaced (set-aside.ts)
  *
+ * server-files.ts names the marker files and the other small files.
+ *
  * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
  * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
  * replaced as a whole.
@@ -24,33 +26,35 @@
  *   create     the directories, the snapshot if there is one, the state file
  *   persist    term and vote, then the changes of the log in order, one sync, and the mark. Nothing is acknowledged before that.
  *     append, truncate    see disk-log.ts
- *     compact             sync the log, rename the snapshot, name it and the remaining log, retire the one before it and the old log files (retention/)
- *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
+ *     compact             sync the log, rename the snapshot, name it and the remaining log, retire the one before it
+ *     and the old log files (retention/)
+ *     install             rename the snapshot, name it and no log, delete the whole log, retire the snapshot before it
  *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
  *   force      see forced-cluster.ts
- *   erase      the state file, then everything else
+ *   erase      the marker files, the state file, then everything else
  *
- * What a crash leaves, and what the next start does:
+ * What a crash leaves, and what `openServerStorage` does:
  *   server_<i>.json.tmp                            ignore it: the next change replaces it
  *   files that the state file does not name        delete them, or set them aside (left-overs.ts). Old log files may stay (retention/)
  *   a value segment longer than its checkpoint says   cut it: the log has the rest
  *   a torn write at the end of the last log file   cut it off: it was not acknowledged
- *   a server without a state file                  refuse: it was being created or erased
+ *   a server without a state file                  refuse: it was being created or erased, or has lost the file
  *
- * What else a start may find:
- *   a file that the state file names is missing    refuse
+ * What else it may find:
+ *   a named file is missing, except for values     refuse
+ *   a values file is missing or damaged            open, and mark its segment: the running member repairs the values
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
  *   a log that ends before the snapshot or the mark   refuse: it has lost its end
  *   a file that cannot be opened or read           refuse, with the error of the system
  *   a term that is later than currentTerm          refuse: the state file is older than the rest
- *   a log that goes on in files without a name     refuse: the state file is an older copy
- *   files of format 1                              convert them (legacy/format1-migration.ts)
+ *   a log that goes on in unreferenced files       refuse: the state file is an older copy
+ *   files of format 1                              convert them first, irreversibly (legacy/format1-migration.ts)
  *   a file of another server, cluster or format    refuse
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
  *
- * A start that refuses changes nothing, and names the file. After damage, rebuild/ makes files that the next start accepts. copies/
- * does that for a copy of a running member.
+ * A refusal names the file and changes no data. It need not end the start: server/files.ts repairs damage with rebuild/, and opens
+ * the files again. Before the first attempt, it uses copies/ to make a copy of a running member consistent.
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
@@ -111,10 +115,10 @@ const MARKS: readonly string[] = [
   STATE_COPY,
 ];
 
-/** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
+/** The initial state of a new server. By default it has no term, vote or data. */
 export interface Beginning {
   readonly hardState?: HardState;
-  /** Its term is at most `currentTerm`. */
+  /** The initial snapshot. Its term must not exceed `hardState.currentTerm`. */
   readonly snapshot?: {
     readonly position: SnapshotPosition;
     readonly configuration: Configuration;
@@ -125,9 +129,9 @@ export interface Beginning {
 export interface OpenOptions extends LogOptions {
   /** Called when the disk is full. Without it, a write fails with that error. */
   readonly whenFull?: WhenFull;
-  /** Every write draws on it before it finds the disk full. */
+  /** Reserved disk space, which writes use up before they fail or wait on a full disk. */
   readonly reserve?: Reserve;
-  /** How much of the committed log `recovered` has in memory, at its end. Absent: all. */
+  /** How many bytes of the newest committed entries are loaded into memory. Default: all. */
   readonly windowBytes?: number;
 }
 
@@ -199,7 +203,7 @@ export async function openServerStorage(
       replacedFiles,
     );
     const { identity, hardState } = state;
-    // A start does not wait for disk space: it gives up the held files, or the caller learns of it.
+    // Startup does not wait for free space: it deletes the held files, and fails if that is not enough.
     const { whenFull } = options;
     let isOpen = false;
     const drawOrWait: WhenFull = async (error) => {
@@ -233,7 +237,7 @@ export async function openServerStorage(
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
     await copyState(state);
-    // Always: the previous process may have been killed right after it deleted the stop mark.
+    // Sync even if nothing has changed: the previous process may have been killed right after deleting the stop mark.
     await orClose(log, () => orClose(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
@@ -268,9 +272,10 @@ async function cutSegments(
   segments: readonly OpenSegment[],
 ): Promise<void> {
   for (const { number, segment, values } of segments) {
-    // A segment that ended with deletions may keep a few of their records, until it is collected.
+    // Only the values file's size is checked, so a few surplus deletion records may stay until the segment is
+    // collected.
     if (values.file.size <= segment.values.size) continue;
-    // The file may be another one than the checkpoint means.
+    // Do not cut a damaged segment: its file may not be the one that the checkpoint describes.
     if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(number, part));
@@ -307,7 +312,7 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
   }
 }
 
-/** Resolves to what the state file must name, which is durable. */
+/** Writes a new server's snapshot durably. Resolves to its name and segment numbers, for the state file. */
 async function writeFirstSnapshot(
   fs: FileSystem,
   { directory }: ServerFiles,
@@ -341,7 +346,7 @@ export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: Mem
   throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);
 }
 
-/** `names` are those in the server's directory. */
+/** Durably deletes the marker files among `names`, the listing of the server's directory. */
 async function removeMarks(
   fs: FileSystem,
   { directory }: ServerFiles,

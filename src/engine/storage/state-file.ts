@@ -3,7 +3,7 @@
  *
  *   {
  *     "format": 4,
- *     "identity": {                             written when the server is created, never changed
+ *     "identity": {                             changed only by a rejoin or --force-new-cluster
  *       "clusterId": "…",
  *       "serverId": 0,
  *       "members": [{ "id": 0, "address": "", "voter": true }, …]
@@ -47,9 +47,9 @@ export interface ServerState {
   readonly snapshot: string | null;
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
-  /** Absent at the first cluster version. */
+  /** The log indexes at which the cluster version was raised; absent at the first version. */
   readonly raisedAt?: RaisedAt | undefined;
-  /** The numbers of the value segments that the snapshot names, in its order. Absent: it has the keys itself. */
+  /** The numbers of the snapshot's segments, in its order. Absent if the keys are in the snapshot file itself. */
   readonly segments?: readonly number[] | undefined;
 }
 
@@ -167,7 +167,7 @@ export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null
 
 /**
  * Returns the identities of all servers that have a state file in the directory. Takes no lock: the files are replaced
- * as a whole, and an identity never changes. Rejects with RaftKvError as decodeStateFile, and with
+ * atomically. Rejects with RaftKvError as decodeStateFile, and with
  * "failedPrecondition" for a file that has another server's name.
  */
 export async function readIdentities(fs: FileSystem, stateDir: string): Promise<readonly Identity[]> {

@@ -17,7 +17,7 @@ import type { ValueName, Copy } from "../kv/damaged-values.ts";
 import type { Identity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
-/** Of a new cluster whose first members all run this release. */
+/** The identity fields of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER: Pick<Identity, "longIds" | "firstVersion"> = {
   longIds: NEW_LONG_IDS,
   firstVersion: SUPPORTED_VERSION,
@@ -38,10 +38,10 @@ export function sharedIdentity({
 export interface Recovered {
   readonly identity: Identity;
   readonly hardState: HardState;
-  /** null: the state begins empty. */
+  /** The snapshot in use; null if the log starts from an empty state. */
   readonly snapshot: SnapshotContent | null;
   readonly log: SavedLog;
-  /** What `saveCommitted` has left, if the log has that entry. */
+  /** The commit index stored by `saveCommitted`; absent unless the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** What the start has changed, for example a torn write that it cut off; one line each. */
   readonly repairs: readonly string[];
@@ -51,13 +51,13 @@ export interface Recovered {
 export interface SnapshotContent {
   readonly clusterId: string;
   readonly info: SnapshotInfo;
-  /** The members at its position. */
+  /** The membership at the snapshot's position. */
   readonly configuration: Configuration;
-  /** Its store is complete when the segments are loaded. */
+  /** The state machine's state. Its store is incomplete until the segments are loaded. */
   readonly state: KvState;
-  /** null: the file has the keys itself. */
+  /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segmentList: SegmentList | null;
-  /** Of the file alone. */
+  /** The size and checksum of the snapshot file, without the segments. */
   readonly file: FileSum;
 }
 
@@ -72,15 +72,15 @@ export interface Storage {
    */
   persist(persist: Persist): Promise<void>;
   /**
-   * Tells the next start that an entry is committed, if the disk has room. One call at a time, beside `persist`. `coversServed`: the
+   * Tells the next start that an entry is committed, if the disk has free space. One call at a time, beside `persist`. `coversServed`: the
    * server stops, and has never served a later state. Also syncs the mark of the log's end, and may reject as `persist` does.
    */
   saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
-  /** The file of that snapshot: its size, and whether it has the keys itself. */
+  /** The current snapshot file's size, and whether the keys are in it rather than in segments. */
   readonly snapshotFile: { readonly size: number; readonly hasKeys: boolean } | null;
-  /** About the size of the log's files. They may begin with discarded entries. */
+  /** The approximate size of the log files, which may begin with compacted entries. */
   readonly logBytes: number;
   /** Returns the first entry from which on the log up to `index` takes at most `maxBytes` in its files. */
   firstIndexWithin(index: LogIndex, maxBytes: number): LogIndex;
@@ -91,25 +91,28 @@ export interface Storage {
   readLog(from: LogIndex, limits: EntryLimits): Promise<FetchedEntries | null>;
   /** The files that a checkpoint has replaced, and that are not deleted yet. Absent: there are none. */
   readonly replacedFiles?: ReplacedFiles | undefined;
-  /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
+  /**
+   * Writes buffered segment data and closes unused files, without a sync. Call it when `segments.needsStorage`. Rejects
+   * like `SnapshotWriter`.
+   */
   spill(segments: SegmentSet): Promise<void>;
   /**
    * Syncs the files of segments that have grown by `minBytes`, which is above 0. Otherwise a checkpoint writes them all at once, and
    * the log waits for the disk meanwhile. Rejects as `persist` does.
    */
   writeBack(minBytes: number): Promise<void>;
-  /** See SpareCopies.lookUp. */
+  /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
   spareCopy(name: ValueName): Copy;
-  /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
+  /** Checks the next chunk of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
-  /** Whether a segment is damaged that the store or the checkpoint in use has. */
+  /** Whether any segment of the store or of the current checkpoint is damaged. */
   readonly hasDamagedValues: boolean;
   /**
-   * Checks the next piece of the segments that this process has not read back yet. Resolves to the index of the checkpoint in use if
-   * that has no more such bytes, and otherwise to null. Rejects with RaftKvError.
+   * Verifies the next chunk of segment data that this process has not read back yet. Resolves to the current
+   * checkpoint's index once all its data is verified, and to null before. Rejects with RaftKvError.
    */
   readBack(): Promise<LogIndex | null>;
-  /** For the other files. Absent: there are none. */
+  /** Scrubs the files other than segments. Absent if the storage has no files. */
   readonly fileScrubber?: FileScrubber | undefined;
   /** Begins a snapshot of this server's own state, one at a time. The write "compact" puts it to use. */
   prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter>;
@@ -119,7 +122,7 @@ export interface Storage {
   openSnapshot(): Promise<SnapshotSource | null>;
   /** Opens the finished snapshot that waits for the write "compact"; null if there is none. */
   openPreparedSnapshot(): Promise<SnapshotSource | null>;
-  /** `keepsValues`: they stay readable until the process ends, for calls that are still being answered. */
+  /** Closes the files. With `keepsValues`, values stay readable until the process ends, for in-flight requests. */
   close(keepsValues?: boolean): Promise<void>;
 }
 

@@ -39,7 +39,7 @@ export class FixedTextRecord {
     this.#json = this.#line.subarray(PREFIX_BYTES, -1);
   }
 
-  /** The result is valid until the next call. */
+  /** Encodes `json` into the reused buffer, so the result is valid only until the next call. */
   encode(json: string): Buffer {
     assert(json.length <= this.#json.length, "the JSON fits into its record");
     this.#json.fill(SPACE, this.#json.write(json, "latin1"));

@@ -20,7 +20,7 @@ import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 import { succeeds } from "./read-outcome.ts";
 import type { Identity } from "./identity.ts";
 
-/** Whose users they are. */
+/** The server that a users file belongs to. */
 type Owner = Pick<Identity, "clusterId" | "serverId">;
 
 interface Content {
@@ -48,9 +48,9 @@ export async function saveUsers(
 }
 
 /**
- * Returns what a server has saved in its present cluster. What it has saved in another one may be later, but does not count. A server that
- * has saved nothing gets what others in the directory have saved: it would serve anybody until it has received the log. Rejects with
- * RaftKvError "corruption" for a damaged file.
+ * Returns the users that a server has saved in its current cluster. Falls back to those of the other servers in the
+ * directory, or it would serve without authentication until it has the log. Rejects with RaftKvError "corruption" for a
+ * damaged file.
  */
 export async function savedUsers(
   fs: FileSystem,
@@ -100,7 +100,7 @@ async function read(fs: FileSystem, path: string): Promise<Saved | null> {
 function decode(bytes: Buffer): Saved | null {
   const json = decodeTextRecord(bytes, 0, bytes.length - 1);
   if (json === null) return null;
-  // The checksum is right, so a raftkv has written this.
+  // The checksum matches, so RaftKV wrote the record, and its shape needs no validation.
   const { clusterId, users } = JSON.parse(json) as Content;
   const loader = new AuthLoader();
   for (const [section, values] of users) loader.add(section, values);

@@ -1,7 +1,8 @@
 /**
  * Finds a checkpoint, its segments and the log after it in a directory whose state file is from another moment than the other files.
  *
- * Any result is a state that the member has had: a checkpoint has only committed entries, it names its segments by their checksums, and
+ * Each such recovery candidate is a state that the member has had: a checkpoint has only committed entries, it names
+ * its segments by their checksums, and
  * each log file names the entry before it (Log Matching, Raft §5.3). The caller decides whether that state is recent enough.
  */
 import { crc32 } from "node:zlib";
@@ -32,20 +33,20 @@ import type { SnapshotContent } from "../storage.ts";
 import { firstRecordOf } from "../text-record.ts";
 
 export interface Assembly {
-  /** Names the files that were found. */
+  /** The state file's content, changed to name the files of this candidate. */
   readonly state: ServerState;
   readonly snapshot: SnapshotContent | null;
-  /** Those after the checkpoint. */
+  /** The log entries after the checkpoint. */
   readonly entries: readonly Entry[];
   readonly last: SnapshotPosition;
   readonly configuration: Configuration;
   /** Where the last entry ends in the last log file, in bytes. */
   readonly end: number;
-  /** Whether a part of a record follows. */
+  /** Whether a partial record follows the last entry. */
   readonly isTorn: boolean;
-  /** Whether the last log file ends inside a record, at a size that no tool can have seen. */
+  /** Whether the last log file ends inside a record, at a size that it never had while it was written. */
   readonly isTruncated: boolean;
-  /** Whether the last log file has entries after a run of NULs: a tool has read the padding, and then what was appended meanwhile. */
+  /** Whether the last log file has entries after a run of NULs: a copy tool has read the padding, and then what was appended meanwhile. */
   readonly hasHole: boolean;
   /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
   readonly gapAt: LogIndex;
@@ -56,7 +57,7 @@ interface Directory {
   readonly path: string;
   readonly names: readonly string[];
   readonly state: ServerState;
-  /** Whether a damaged log file becomes the last one of an assembly, instead of ruling the assembly out. */
+  /** Whether a damaged log file ends a candidate's log, instead of ruling the candidate out. */
   readonly stopsAtDamage: boolean;
 }
 
@@ -64,7 +65,10 @@ interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "
   readonly names: readonly string[];
 }
 
-/** Yields an assembly for each complete checkpoint: that of `state`, then the newest first. Throws for unreadable and foreign files. */
+/**
+ * Yields a candidate for each complete checkpoint: first the one that `state` names, then from newest to oldest. Throws
+ * if a file is unreadable or belongs to another member.
+ */
 export async function* assemblies(
   fs: FileSystem,
   path: string,
@@ -82,7 +86,7 @@ export async function* assemblies(
   }
 }
 
-/** Resolves to the first assembly that lacks no entry of any other file; null if there is none. Rejects as `assemblies` throws. */
+/** Resolves to the first candidate that lacks no entry of any other file; null if there is none. Rejects as `assemblies` throws. */
 export async function completeAssembly(
   fs: FileSystem,
   path: string,
@@ -152,7 +156,7 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
   let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
     const bytes = await readNamed(fs, `${path}/${name}`);
-    // The file was just created.
+    // An empty file was copied right after its creation, so it is not damaged.
     if (bytes.length === 0 && provenIndexOf(name) === chain.last.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {
@@ -182,13 +186,16 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
   return chain;
 }
 
-/** Returns whether the record at `offset` was not yet written when it was read. NULs that begin inside it, with a sector, are a lost block. */
+/**
+ * Returns whether the record at `offset` was not yet written when it was copied. NULs that start at a sector boundary
+ * inside the record indicate a lost block instead.
+ */
 function isUnfinished(bytes: Buffer, offset: number): boolean {
   const nul = bytes.indexOf(0, offset);
   const end = bytes.indexOf(END, offset);
   if (nul === -1 || (end !== -1 && end < nul)) return false;
   if (nul > offset && nul % SECTOR_BYTES === 0) return false;
-  // Tools read whole sectors.
+  // Copy tools read whole sectors, so the rest of the sector must be unwritten too.
   return bytes.subarray(nul, nul - (nul % SECTOR_BYTES) + SECTOR_BYTES).every((byte) => byte === 0);
 }
 

@@ -1,5 +1,5 @@
 /**
- * Makes the files of a member out of a copy that a tool has taken while the member ran (P20).
+ * Recovers a member from a copy of its directory that a tool such as cp or rsync took while it ran (rule P20).
  *
  * A tool lists the directory, and then reads the files one by one. The listed files have every write from before the copy began, they only
  * grow, and they stay for a while after they were replaced (retention/retention-rule.ts). But the state file and the marks may be older or newer.
@@ -42,7 +42,10 @@ export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<Copi
     : { ...provenance, state, mark, wasStopped: mark.bootId === "" };
 }
 
-/** Resolves to null if the copy lacks more than the writes during the copying explain. That counts as damage. Changes nothing. */
+/**
+ * Finds a consistent set of files in the copy, without changing it. Resolves to null if more is missing than concurrent
+ * writes explain, which counts as damage.
+ */
 export async function assembleCopy(
   fs: FileSystem,
   { directory }: ServerFiles,
@@ -58,7 +61,7 @@ export async function assembleCopy(
   return best;
 }
 
-/** Returns whether the log ends before the mark because it was read earlier. */
+/** Returns whether the log may end before its end mark merely because the log was copied first. */
 function mayBeShort(
   fs: FileSystem,
   directory: string,
@@ -78,7 +81,10 @@ function mayBeShort(
   );
 }
 
-/** Makes an assembly the member's files. The mark comes last, so after a crash a copy is still known as one. The caller holds the lock. */
+/**
+ * Makes a recovery candidate the member's state. The end mark is written last, so that the files are still recognized
+ * as a copy after a crash. The caller holds the lock.
+ */
 export async function adoptAssembly(
   fs: FileSystem,
   files: ServerFiles,

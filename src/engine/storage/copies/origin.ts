@@ -1,5 +1,5 @@
 /**
- * Tells the files that a member has written from a copy of them (P20). The mark of the log's end records their origin: stamps of the mark
+ * Tells the files that a member has written from a copy of them (rule P20). The mark of the log's end records their origin: stamps of the mark
  * itself, of its directory, and of the lock file, which no member ever writes to.
  *
  *   what has happened                                      what differs                   verdict
@@ -22,7 +22,7 @@ export interface Provenance {
   readonly isInPlace: boolean;
 }
 
-/** Returns five checksums, separated by spaces. */
+/** Returns a fingerprint that changes when the directory is copied: five checksums of file metadata, separated by spaces. */
 export function originOf(fs: FileSystem, directory: string): string {
   const lock = fs.stampOf(`${directory}/${LOCK_NAME}`);
   const mark = fs.stampOf(`${directory}/${END_MARK}`);
@@ -31,7 +31,10 @@ export function originOf(fs: FileSystem, directory: string): string {
     .join(" ");
 }
 
-/** `recorded` is the origin in the mark. Release 0.4 recorded none, but wrote to its mark long after creating it. */
+/**
+ * Classifies the files by comparing their fingerprint with `recorded`, from the end mark. Release 0.4 recorded none:
+ * its mark counts as copied unless it was modified well after its creation.
+ */
 export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
   if (recorded === undefined) {
     const { createdMs = 0, modifiedMs = 0 } = fs.stampOf(`${directory}/${END_MARK}`) ?? {};
@@ -42,7 +45,7 @@ export function provenanceOf(fs: FileSystem, directory: string, recorded: string
   const [isInPlace = false, isSameMark, isSameLock, isUnwritten, isUnchanged] = recorded
     .split(" ")
     .map((part, at) => part === present[at]);
-  // Operators delete lock files, so another one proves nothing.
+  // Operators delete lock files, so a new lock file does not indicate a copy.
   if (!isSameMark || (isSameLock && !isUnwritten)) return { kind: "copy", isInPlace };
   return { kind: isSameLock && !isUnchanged ? "touched" : "original", isInPlace };
 }

@@ -1,7 +1,7 @@
 import type { AppendFile, FileSystem } from "./file-system.ts";
 import { removeFile } from "./removal.ts";
 
-/** A larger sync would delay those of the log on the same disk for so long that followers start an election. */
+/** Syncing more at once would delay the log's fsyncs on the same disk until followers start an election. */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
 /**
@@ -27,7 +27,7 @@ export class DraftFile {
     return new DraftFile(fs, path, await fs.openAppend(path));
   }
 
-  /** In bytes. */
+  /** The number of bytes written so far. */
   get size(): number {
     return this.#file.size;
   }

@@ -47,7 +47,7 @@ export async function makeDirectoryDurably(fs: FileSystem, path: string): Promis
   await syncParent(fs, path);
 }
 
-/** A directory that this process may enter but not list, such as one of mode 0711, exists. */
+/** Resolves to whether a directory is missing. One that this process may not list, such as with mode 0711, exists. */
 async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
   try {
     return (await fs.listDirectory(path)) === null;
@@ -58,8 +58,8 @@ async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
 }
 
 /**
- * Makes the name of a directory durable. A parent that we may not read cannot be synced: it is somebody else's. Neither can the read-only
- * image on which a volume is mounted.
+ * Makes a directory's name durable. Skips a parent that cannot be synced: an unreadable one, or the read-only image on
+ * which a volume is mounted.
  */
 async function syncParent(fs: FileSystem, path: string): Promise<void> {
   try {

@@ -14,7 +14,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 
-/** A file that is in use has lost its name. The disk has not failed. */
+/** An open file was deleted, moved or replaced. This is not a disk failure. */
 export class VanishedFileError extends RaftKvError {
   constructor(path: string) {
     super("io", `${path} was deleted, moved or replaced while it was open`);
@@ -23,9 +23,9 @@ export class VanishedFileError extends RaftKvError {
 
 /** What a file system records about a file. It outlasts a rename, a reboot, and a snapshot of the volume. */
 export interface FileStamp {
-  /** Differs between a file and its copy. */
+  /** An identifier that differs between a file and its copy. */
   readonly id: string;
-  /** 0: the file system does not record it. */
+  /** The creation time; 0 if the file system does not record it. */
   readonly createdMs: number;
   /** When the content was last written. A tool can set this. */
   readonly modifiedMs: number;
@@ -47,7 +47,7 @@ export interface FileSystem {
   /** Creates the file or overwrites it in place. Neither atomic nor durable. */
   writeFile(path: string, data: Uint8Array): Promise<void>;
   syncFile(path: string): Promise<void>;
-  /** Atomic. Replaces `to` if it exists. A directory can get a name that is not in use. */
+  /** Renames atomically, and replaces `to` if it exists. A directory can only be renamed to an unused name. */
   rename(from: string, to: string): Promise<void>;
   /** Does nothing if the file does not exist. */
   removeFile(path: string): Promise<void>;
@@ -77,7 +77,7 @@ export interface ReadFile {
   readonly size: number;
   /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
   read(offset: number, maxBytes: number): Promise<Uint8Array>;
-  /** Like `read`, into `target` from `at` on, and at once. Returns how many bytes there were. Sees what was appended since. */
+  /** Reads synchronously into `target` at `at`, and returns the byte count. Also sees data appended after the file was opened. */
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number;
   close(): Promise<void>;
 }

@@ -48,14 +48,14 @@ const TEMPORARY: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "E
  */
 const CHECK_PATH_MS = 5;
 
-/** Another thread copies a larger append to the page cache. For a smaller one, the call of that thread costs more than the copy. */
+/** Appends up to this size are written synchronously, because the thread pool costs more than the copy. */
 const MAX_DIRECT_BYTES = 64 * 1024;
 /** IOV_MAX of Linux and macOS. */
 const MAX_WRITE_BUFFERS = 1024;
 
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
 const READ = constants.O_RDONLY | constants.O_NONBLOCK;
-/** Without O_APPEND, which would put every write behind the padding. */
+/** O_APPEND is omitted, because it would put every write after the preallocated padding. */
 const WRITE = constants.O_RDWR | constants.O_CREAT;
 
 /** The C library of macOS; null on other systems. See flushDriveCache. */
@@ -82,7 +82,7 @@ export class OsFileSystem implements FileSystem {
     try {
       return readFileSync("/proc/sys/kernel/random/boot_id", "latin1").trim();
     } catch {
-      // On other systems, every crash counts as a power loss.
+      // Without Linux's boot id, a random id makes every crash count as a power loss.
       return crypto.randomUUID();
     }
   }
@@ -99,7 +99,7 @@ export class OsFileSystem implements FileSystem {
     const stats = statsAt(path);
     if (stats === undefined) return null;
     const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
-    // Device numbers change at a reboot, and a restore often gets the inodes that were just freed.
+    // Prefer the creation time as id: device numbers change at a reboot, and a restore often reuses inodes.
     return { id: String(createdMs || stats.ino), createdMs, modifiedMs, changedMs };
   }
 
@@ -251,7 +251,7 @@ class OsAppendFile implements AppendFile {
   async sync(): Promise<void> {
     while (this.#syncing !== null) await this.#syncing;
     const startMs = performance.now();
-    // Never on the event loop, although that is quicker: a disk that hangs would freeze the whole process (P11).
+    // A synchronous fdatasync is quicker, but a hanging disk would then freeze the whole process.
     const error = await (this.#syncing = datasync(this.#handle.fd));
     this.#syncing = null;
     if (error !== null) throw ioError(`cannot sync ${this.#path}`, error);
@@ -277,13 +277,13 @@ class OsAppendFile implements AppendFile {
   }
 
   async close(): Promise<void> {
-    // Otherwise the descriptor could be another file's when it is synced.
+    // Wait for a pending sync, which could otherwise hit another file that reuses the descriptor.
     while (this.#syncing !== null) await this.#syncing;
     await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
   }
 }
 
-/** Resolves to the error, or null. `FileHandle.datasync` takes several promises more. */
+/** Calls fdatasync, and resolves to its error or null. Allocates fewer promises than `FileHandle.datasync`. */
 function datasync(fd: number): Promise<unknown> {
   return new Promise((resolve) => {
     if (fd < 0) resolve(new Error("EBADF: the file is closed"));
@@ -380,7 +380,7 @@ function readNow(
     }
     return filled;
   } catch (error) {
-    // Callers take an error of the system for damage. Any other one is a bug.
+    // Callers treat "io" as damage, so only system call errors are converted. Any other error is a bug.
     if ((error as NodeJS.ErrnoException).syscall === undefined) throw error;
     throw ioError(`cannot read ${path}`, error);
   }

@@ -13,13 +13,13 @@ export class ReplacedDirectoryError extends RaftKvError {
 }
 
 export interface PinnedFileSystem extends FileSystem {
-  /** Throws ReplacedDirectoryError. */
+  /** Throws ReplacedDirectoryError if a pinned directory was deleted, moved or replaced. */
   requireInPlace(): void;
 }
 
 /**
- * Returns a view of `fs` that refuses every call by path once one of the `directories` is no longer the one that it has first seen
- * there (P16). Open files stay usable, because they are still the member's own.
+ * Returns a view of `fs` that rejects every call by path once one of `directories` was replaced, for example by a
+ * mount. Open files stay usable, because they still belong to the member.
  */
 export function pinnedFileSystem(fs: FileSystem, directories: readonly string[]): PinnedFileSystem {
   const pinned = new Map<string, string>();
@@ -35,7 +35,7 @@ export function pinnedFileSystem(fs: FileSystem, directories: readonly string[])
   const checked = async <T>(call: () => Promise<T>): Promise<T> => {
     requireInPlace();
     const result = await call();
-    // The mount may have come during the call, which has then read or opened a foreign file.
+    // Check again: after a mount during the call, the result may come from another volume's file.
     requireInPlace();
     return result;
   };

@@ -1,5 +1,5 @@
 /**
- * The only module that removes, shortens or replaces the files of a member (P15). `tests/architecture.test.ts` enforces that. Each
+ * The only module that removes, shortens or replaces the files of a member (rule P15). `tests/architecture.test.ts` enforces that. Each
  * caller names its evidence that no acknowledged data goes with the bytes. Files without such evidence are set aside
  * (rebuild/set-aside.ts). A member calls this with a file system that is pinned to its directory (pinned-file-system.ts).
  */
@@ -18,7 +18,7 @@ export type Evidence =
   | "covered"
   /** A durable copy of the data has passed its checksums. */
   | "verifiedCopy"
-  /** An operator has asked for it. */
+  /** An operator has requested the removal. */
   | "requested";
 
 const DATA_FILE = /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;

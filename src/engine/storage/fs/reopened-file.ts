@@ -1,4 +1,4 @@
-/** Files that are read for a long time, of which only some are open at once: otherwise descriptors would limit the data. */
+/** A cache of file descriptors for long-lived files, so that the descriptor limit does not limit the amount of data. */
 import { assert } from "../../../base/assert.ts";
 
 const NO_DESCRIPTOR: ReadonlySet<string | undefined> = new Set(["EMFILE", "ENFILE"]);
@@ -40,7 +40,7 @@ export class OpenFiles {
     this.#system.close(descriptor);
   }
 
-  /** Not the least recently used one: tracking that would add work to every read, and opening a file is cheap. */
+  /** Evicts in FIFO order. LRU would add work to every read, and reopening a file is cheap. */
   #closeOldest(): void {
     this.#files.values().next().value?.release();
   }
@@ -60,7 +60,10 @@ export class ReopenedFile {
     this.#descriptor = openFiles.open(this);
   }
 
-  /** Valid only until another file is used, so not for asynchronous reads. Throws the error of the system. */
+  /**
+   * Returns a descriptor, which is valid only until another file is used, so not for asynchronous reads. Throws if open
+   * fails.
+   */
   get fd(): number {
     if (this.#descriptor >= 0) return this.#descriptor;
     assert(!this.#isClosed, `${this.path} is read after it was closed`);

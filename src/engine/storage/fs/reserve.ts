@@ -1,5 +1,5 @@
 /**
- * A file that holds disk space for the time when the disk is full (I8). A write that finds no space shortens it, and is repeated.
+ * A file that holds disk space for the time when the disk is full (rule I8). A write that finds no space shortens it, and is repeated.
  * Its content means nothing, so it is never read. node/upkeep/disk-policy.ts decides its size.
  */
 import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
@@ -13,7 +13,7 @@ const MIB = 1024 * 1024;
 /** Space is given up in steps, because another program may take whatever is free. */
 const STEPS_PER_UNIT = 4;
 const NOISE_BYTES = 256 * 1024;
-/** A write that needs the reserve waits for one call of `resize`. */
+/** The growth per `resize` is limited, because a write that needs the reserve must wait for it. */
 const MAX_GROWTH_BYTES = 4 * MIB;
 /** A larger reserve is synced as it grows. The kernel would otherwise write all of it at once, and delay the fsyncs of the log. */
 const MAX_UNSYNCED_BYTES = 4 * MIB;
@@ -28,8 +28,8 @@ export class Reserve {
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
   /**
-   * The reserve does not grow while one of these is repeated. A call that space does not help, as on a disk without free inodes,
-   * would draw on it for ever, and never find the disk full.
+   * The calls that are being retried after a full disk. The reserve does not grow meanwhile: a call that space cannot
+   * help, as without free inodes, would otherwise draw on it for ever.
    */
   readonly refusedCalls = new Set<object>();
   readonly #fs: FileSystem;
@@ -45,7 +45,7 @@ export class Reserve {
     this.freeBytes = freeBytes;
   }
 
-  /** As of the last change; 0 if the file was deleted since. */
+  /** The file's size after the last change; 0 if it was deleted since. */
   get size(): number {
     return this.#fs.exists(this.#path) ? this.#size : 0;
   }
@@ -130,7 +130,7 @@ function makeNoise(): Uint8Array {
   return new Uint8Array(words.buffer);
 }
 
-/** "diskFull" also stands for that, and more space does not help then. */
+/** Returns whether a "diskFull" error is really a lack of file descriptors, which free space cannot fix. */
 export function lacksDescriptors({ cause }: RaftKvError): boolean {
   return cause instanceof Error && "code" in cause && (cause.code === "EMFILE" || cause.code === "ENFILE");
 }

@@ -8,7 +8,7 @@ export type WhenFull = (error: RaftKvError) => Promise<void>;
 interface SpaceSource {
   /** How often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once. */
   readonly releases: number;
-  /** Has each call from its first refusal until it ends. */
+  /** The calls that have failed with "diskFull" and are still being retried. */
   readonly refusedCalls: Set<object>;
 }
 

@@ -10,7 +10,7 @@ import type { Entry } from "../../raft/entry.ts";
 import type { Format1Retries } from "./format1-retries.ts";
 import type { Format1Entry } from "./format1-log-file.ts";
 
-/** `retries` has seen the log before the entry. A write that had no effect becomes a no-op. */
+/** Converts one entry. `retries` must have seen all earlier entries. A write that had no effect becomes a no-op. */
 export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, "admit">): Entry {
   const { index, term, clientId, requestId = 0 } = entry;
   const noop: Entry = { index, term, payload: { kind: "noop" } };

@@ -23,7 +23,7 @@ import { readFormat1Server, readFormat1State, type Format1Server } from "./forma
 import { removeFile } from "../fs/removal.ts";
 
 /**
- * Does nothing to files of another format. The caller holds the server's lock. Resolves to one line for each change. Rejects
+ * Migrates the files if they have format 1. The caller holds the server's lock. Resolves to one line for each change. Rejects
  * as readServer, and with RaftKvError "diskFull" or "io".
  */
 export async function migrateFormat1(
@@ -64,7 +64,7 @@ async function removeAttempt(fs: FileSystem, { directory, stateFileTemporary }: 
   }
 }
 
-/** Resolves to the name of the file. */
+/** Writes the converted snapshot, if there is one. Resolves to its file name. */
 async function writeSnapshot(
   fs: FileSystem,
   directory: string,
@@ -84,7 +84,7 @@ async function writeSnapshot(
   return name;
 }
 
-/** Resolves to the names of the files. */
+/** Writes the converted log. Resolves to its file names. */
 async function writeLog(
   fs: FileSystem,
   directory: string,

@@ -1,6 +1,6 @@
 /** The names of the files of format 1 in a server's directory. No later format uses them. */
 
-/** Keeps disk space for elections, and has no content. */
+/** The file that reserves disk space for elections. It holds no data. */
 export const FORMAT_1_RESERVE = "reserve";
 
 export function isFormat1LogFile(name: string): boolean {
@@ -12,7 +12,7 @@ export function isFormat1Data(name: string): boolean {
   return isFormat1LogFile(name) || /^snapshot-[1-9][0-9]*\.json(\.tmp|\.part)?$/.test(name);
 }
 
-/** Returns the files that count among the sorted names of a directory: the newest snapshot, and the log in order. */
+/** Returns the files in use among the sorted names of a directory: the newest snapshot, and the log in order. */
 export function format1FilesInUse(names: readonly string[]): {
   readonly snapshot: string | null;
   readonly log: readonly string[];

@@ -6,9 +6,9 @@ import { FifoMap } from "../../kv/retries/fifo-map.ts";
 import type { Format1Ids } from "./format1-log-file.ts";
 
 interface Session {
-  /** No lower call is sent again. */
+  /** The lowest call number that the frontend may still retry. */
   readonly pending: number;
-  /** Lower calls have been dropped. It follows `pending`, by at most MAX_RELEASED for each call. */
+  /** Calls below this number are forgotten. It advances towards `pending` by at most MAX_RELEASED per call. */
   readonly released: number;
   /** The highest call that was dropped while it was pending. */
   forgotten: number;
@@ -21,9 +21,9 @@ const MAX_RELEASED = 256;
 export class Format1Retries {
   /** Fingerprints by "clientId/requestId". */
   readonly requests: FifoMap<string>;
-  /** "routerId/routerCall", each under its own name. */
+  /** The set of applied calls. Key and value are both "routerId/routerCall". */
   readonly calls: FifoMap<string>;
-  /** By "routerId". */
+  /** The session of each frontend, by router id. */
   readonly sessions: FifoMap<Session>;
   #hasExpired: boolean;
 

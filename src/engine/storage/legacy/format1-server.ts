@@ -21,7 +21,7 @@ import { readNamed, requireKnownTerm } from "../recovery/log-recovery.ts";
 export interface Format1Server {
   readonly state: Format1State;
   readonly snapshot: SnapshotContent | null;
-  /** All after the snapshot, committed or not. What earlier ones did can no longer be told. */
+  /** The entries after the snapshot, committed or not. Earlier ones cannot be converted, because their effect is unknown. */
   readonly entries: readonly Entry[];
   /** What a start changes, one line for each change. */
   readonly repairs: readonly string[];
@@ -41,7 +41,7 @@ export async function readFormat1State(
   return bytes === null ? null : decodeFormat1State(stateFile, bytes);
 }
 
-/** Changes nothing. Resolves to null as readFormat1State, and rejects as readServer. */
+/** Reads and converts the files in memory. Resolves to null unless they have format 1. Rejects like `readServer`. */
 export async function readFormat1Server(
   fs: FileSystem,
   files: ServerFiles,
@@ -99,7 +99,7 @@ async function readLogFiles(
   return logFiles;
 }
 
-/** Throws RaftKvError "corruption" if anything that was durable is missing. */
+/** Returns the entries after the snapshot. Throws RaftKvError "corruption" if a durable entry is missing. */
 function entriesAfter(
   snapshot: SnapshotPosition,
   directory: string,
@@ -119,7 +119,8 @@ function entriesAfter(
   }
   const entries = logFiles.flatMap((logFile) => logFile.entries);
   const isInstalled = isSame(snapshot, installing);
-  // An installation empties the old log, begins the new one, and then deletes the old one.
+  // Installing a snapshot empties the old log, begins the new one, and deletes the old one. A crash in between leaves a
+  // harmless gap.
   if (isInstalled && entries.length === 0 && isSame(snapshot, last.last)) return [];
   requireNoGap(logFiles);
   const reaches = (position: SnapshotPosition): boolean =>

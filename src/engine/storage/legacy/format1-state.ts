@@ -15,13 +15,13 @@ import type { Identity } from "../identity.ts";
 export interface Format1State {
   readonly identity: Identity;
   readonly hardState: HardState;
-  /** An entry that was durable. */
+  /** An entry that was durable, so a log without it is damaged. */
   readonly logReaches: SnapshotPosition | null;
-  /** A leader's snapshot, for which the log was being given up. */
+  /** The position of a leader's snapshot that was about to replace the log. */
   readonly installing: SnapshotPosition | null;
 }
 
-/** One of the two: `servers` are voters at the addresses of config.ini. */
+/** A file lists the members in one of these two fields. `servers` are voters at the addresses in config.ini. */
 interface MemberFields {
   readonly servers?: readonly MemberId[] | undefined;
   readonly members?: Configuration | undefined;

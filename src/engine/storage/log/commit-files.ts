@@ -1,6 +1,6 @@
 /**
- * Two small files tell a start how much of the log is committed (P12). Each is one text record with the cluster and the position
- * of a committed entry. One that is missing or damaged, or whose entry is not in the log, is ignored: a leader has to help then.
+ * Two small files tell a start how much of the log is committed (rule P12). Each is one text record with the cluster and the position
+ * of a committed entry. One that is missing or damaged, or whose entry is not in the log, is ignored: the leader then supplies the commit index.
  *
  *   the commit hint   Overwritten while the server runs, and never synced. It may be old, but what it says stays true.
  *   the stop mark     Written by a clean stop. It also says that the server has never served a later state. That holds only
@@ -18,8 +18,8 @@ import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT = "commit-hint";
 /**
- * The name of an unfinished snapshot, so that a release which knows no stop mark deletes it, too. Nothing else would show that
- * such a release has run in between: it can serve later states without changing a file.
+ * The stop mark is named like an unfinished snapshot, so that an older release deletes it at startup. Such a release
+ * can serve later states without changing a file, which would make the mark wrong.
  */
 export const STOP_MARK = "snapshot-9999999999999999.jsonl.tmp";
 
@@ -27,7 +27,7 @@ export class CommitFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #clusterId: string;
-  /** What the hint is known to say; null while it is written. After a power loss, a torn hint is no sign of a bad disk. */
+  /** The hint's last known content; null during a write. Only a known hint is checked, because a power loss may tear it. */
   #hinted: SnapshotPosition | null = null;
   #rewriting: Promise<boolean> | null = null;
 
@@ -85,7 +85,7 @@ export class CommitFiles {
     return isWritten;
   }
 
-  /** Resolves to false if the disk refuses. The next write of the log reports that. */
+  /** Writes the hint or the stop mark. Resolves to false on a disk error, which the next log write will report. */
   async #write(name: string, { index, term }: SnapshotPosition): Promise<boolean> {
     const record = encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, index, term }));
     try {

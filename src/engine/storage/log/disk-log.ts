@@ -1,17 +1,17 @@
 /**
  * The log of a running server, in files of bounded size (log-file.ts).
  *
- * The state file names the log files that make up the log. Any other log file counts for nothing, and the next start
+ * The state file names the log files that make up the log. Any other log file is ignored, and the next start
  * deletes it. So a change of the log files takes effect when the state file is replaced, all at once:
  *
  *   append     The entries go to the end of the last log file, in one write for each MiB. They are durable after the next sync.
  *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
  *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
- *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, name it.
- *   truncate   Name no longer the log files that begin at the entry or after it, and delete them. Then cut the last one.
- *   compact    Name no longer the log files that a snapshot covers completely, and hand them to the retention rule
+ *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, list it.
+ *   truncate   Unlist the log files that begin at the entry or after it, and delete them. Then cut the last one.
+ *   compact    Unlist the log files that a snapshot covers completely, and hand them to the retention rule
  *              (retention/replaced-files.ts).
- *   replace    Name none, because a received snapshot replaces the log, and delete all.
+ *   replace    Unlist all log files, because a received snapshot replaces the log, and delete all.
  *
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
@@ -32,10 +32,10 @@ import { replaceFile, type SyncNamed } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
-/** The padding is as long as the log file so far, up to this: a commit waits for it. It pays only if it lasts for several appends. */
+/** Padding doubles the file's size, up to this limit, because a commit waits for it. It pays off only over several appends. */
 const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
-/** Divides the size of a block, and that of a full log file, which is a 64th of a small disk (`logFileBytes`). */
+/** A common divisor of the block size and of the size of a full log file (`logFileBytes`). */
 const SIZE_UNIT_BYTES = 16;
 /** A write ends with the record that reaches this size, so that one buffer serves all writes. */
 const WRITE_BYTES = 1024 * 1024;
@@ -52,15 +52,15 @@ export interface LogContent {
   readonly logFiles: readonly LogFile[];
   /** Where the last entry ends in the last log file, in bytes. */
   readonly end: number;
-  /** The size of a torn write after it; mostly 0. */
+  /** The size of a torn write after the last entry; usually 0. */
   readonly tornBytes: number;
-  /** The NULs after that. */
+  /** The number of NULs that pad the end of the file. */
   readonly paddingBytes: number;
 }
 
 export interface LogParts {
   readonly fs: FileSystem;
-  /** For `read`, in place of `fs`. It does not wait for a free descriptor, which would count as a full disk. */
+  /** The file system for `read`. Unlike `fs`, it does not wait for a free descriptor, which would count as a full disk. */
   readonly readingFs?: FileSystem;
   readonly directory: string;
   readonly owner: LogOwner;
@@ -69,12 +69,12 @@ export interface LogParts {
   readonly saveNames: (names: readonly string[], syncNamed?: SyncNamed) => Promise<void>;
 }
 
-/** Gets log files in place of their deletion. */
+/** Takes ownership of dropped log files, which would otherwise be deleted. */
 type TakeOver = (logFiles: readonly LogFile[]) => Promise<void>;
 
-/** One call at a time, except for `read`. After a rejection, only `close` may be called. */
+/** The Raft log on disk. Calls must not overlap, except for `read`. After a rejection, only `close` may be called. */
 export class DiskLog {
-  /** Gets each file of the log that is found damaged. */
+  /** Called for each log file that is found damaged. */
   onDamage: (logFile: LogFile) => Promise<void> = async () => {};
   readonly #parts: LogParts;
   readonly #maxLogFileBytes: number;
@@ -91,7 +91,7 @@ export class DiskLog {
   readonly #records = new LogRecords();
   /** The first entry that is being appended or removed. */
   #changingFrom: LogIndex = Infinity;
-  /** How many truncations have begun. */
+  /** Counts truncations, so that a read which races with one is not taken for damage. */
   #truncations = 0;
   readonly #damaged = new WeakSet<LogFile>();
 
@@ -154,7 +154,7 @@ export class DiskLog {
     return { index: index - 1, term: defined(term, `the log has no entry ${index}`) };
   }
 
-  /** The size of its files, without padding. */
+  /** The total size of the log files, without padding. */
   get byteLength(): number {
     return this.#logFiles.reduce((sum, { end }) => sum + end, 0);
   }
@@ -189,7 +189,7 @@ export class DiskLog {
     return read;
   }
 
-  /** Appends nothing more to a file that has failed a check, so that a checkpoint can cover it. May be called at any time. */
+  /** Marks a file as damaged. It gets no more appends, so that a checkpoint can replace it. May be called at any time. */
   async damaged(logFile: LogFile): Promise<void> {
     if (!this.#logFiles.includes(logFile) || !this.#parts.fs.exists(pathOf(this.#parts, logFile))) return;
     this.#damaged.add(logFile);
@@ -258,7 +258,7 @@ export class DiskLog {
     await this.#file?.close();
   }
 
-  /** If an operator has deleted the open file, closing it may drop the last copy of its entries (P15). */
+  /** Writes the open log file back if an operator has deleted it, because closing it could drop the last copy of its entries. */
   async #restoreDeleted(): Promise<void> {
     const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
@@ -306,7 +306,7 @@ export class DiskLog {
   /** Begins a new log file after the last entry. */
   async #roll(): Promise<void> {
     if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
-      // It is damaged, and still has padding.
+      // Only a damaged file is rolled before it is full. Cut its padding, which only the last file may have.
       await cutFile(this.#file, this.#file.size, "noData");
       this.#dirty = true;
     }
@@ -362,7 +362,7 @@ export function isWrittenSize(size: number, recordEnds: readonly number[]): bool
   return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));
 }
 
-/** Opens a log file that was read or written before. An append to whatever has taken its place would be lost (P15). */
+/** Reopens a log file, and rejects if it was deleted or replaced, because appends to another file would be lost. */
 async function reopen(
   parts: LogParts,
   logFile: LogFile,

@@ -1,12 +1,13 @@
 /**
- * The file `synced-end` says how far the log was synced, so that a start can tell a lost end from a torn write (P17). It is one text record,
+ * The file `synced-end` says how far the log was synced, so that a start can tell a lost end from a torn write (rule P17). It is one text record,
  * padded with spaces, that stays within a sector:
  *
  *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…","origin":"…"}
  *
  * The mark is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second, and before
  * entries leave the end of the log. So it is never ahead, and lags only after a power loss, which changes the boot id. A clean stop
- * syncs a mark without a boot id.
+ * syncs a mark without a boot id. For example, if the mark says 812, an incomplete entry 813 is a torn write and is cut
+ * off, but a log that ends at 810 has lost two synced entries.
  */
 import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
@@ -28,7 +29,7 @@ export interface SyncedEnd extends SnapshotPosition {
 export interface MarkFields extends SnapshotPosition {
   readonly cluster: number;
   readonly bootId: string;
-  /** See copies/origin.ts. Absent in release 0.4. */
+  /** The directory's fingerprint, which reveals a copy (copies/origin.ts). Release 0.4 wrote none. */
   readonly origin?: string;
 }
 
@@ -44,7 +45,7 @@ export async function readEndMark(
   return { index, term, isExact: bootId === "" || bootId === fs.bootId() };
 }
 
-/** Resolves and rejects as `readEndMark`. */
+/** Reads the mark's raw fields. Resolves to null if it is missing, damaged, or from another cluster. */
 export async function readMarkFields(
   fs: FileSystem,
   directory: string,
@@ -82,7 +83,10 @@ export class EndMark {
     this.#end = end;
   }
 
-  /** The log must be durable up to `end`. The sync keeps the mark of a clean stop from returning after a power loss. */
+  /**
+   * Opens the mark and sets it to `end`, up to which the log must be durable. Syncs it, so that a power loss cannot
+   * bring back the mark of a clean stop.
+   */
   static async open(
     fs: FileSystem,
     directory: string,
@@ -122,7 +126,7 @@ export class EndMark {
     this.#write();
   }
 
-  /** May be called at any time before `close`. */
+  /** Makes the mark durable, and recreates it if it was deleted. May be called at any time before `close`. */
   sync(): Promise<void> {
     this.#syncing = this.#syncing.then(async () => {
       if (!this.#fs.exists(this.#path)) await this.#createAgain();
@@ -131,7 +135,7 @@ export class EndMark {
     return this.#syncing;
   }
 
-  /** Records durably that nothing more is acknowledged. */
+  /** Records a clean stop durably: the member acknowledges no further entries. */
   seal(): Promise<void> {
     this.#bootId = "";
     this.#write();

@@ -4,7 +4,7 @@
  *
  *   <crc> {"format":4,"clusterId":"…","serverId":0,"firstIndex":1,"previousTerm":0}
  *
- * NULs may follow the last record: see `pad` in disk-log.ts. They count for nothing.
+ * NULs may follow the last record: see `pad` in disk-log.ts. They are ignored.
  *
  * This file decides whether a record that cannot be read is a torn write or corruption:
  *   torn write   The power failed during the last write, which was not acknowledged. Recovery cuts it off.
@@ -65,9 +65,9 @@ export interface LogFileContent {
   readonly offsets: number[];
   /** Where the last entry ends, in bytes. */
   readonly end: number;
-  /** The size of a torn write after `end`; mostly 0. */
+  /** The size of a torn write after `end`; usually 0. */
   readonly tornBytes: number;
-  /** The NULs after that. */
+  /** The number of NULs that pad the end of the file. */
   readonly paddingBytes: number;
 }
 
@@ -222,7 +222,7 @@ function wasSynced(bytes: Buffer, offset: number): boolean {
   for (let start = offset; start < bytes.length;) {
     const end = bytes.indexOf(END, start);
     if (end === -1) break;
-    // A lost sector swallows the end of the record before the next one: look for that behind the NULs.
+    // A zeroed sector may have erased the previous record's END, so the next record may start right after the NULs.
     const lastNul = bytes.subarray(start, end).lastIndexOf(NUL);
     if (decodeLogRecord(bytes, start + lastNul + 1, end)?.followsSync === true) return true;
     start = end + 1;

@@ -32,14 +32,14 @@ const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
 const ONLY_END = Buffer.of(END);
 
 const FIRST_BYTES = 16 * 1024;
-/** A larger buffer is not kept for the next records. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
+/** A buffer above this size is not reused. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
 const KEPT_BYTES = 4 * 1024 * 1024;
 
-/** A longer command is escaped where it is. */
+/** A command above this size is escaped straight from its own buffer, which saves a copy. */
 const SHORT_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 
-/** Keeps the view of a buffer until it is asked for another one. */
+/** Caches the DataView of the most recently used buffer. */
 class LastView {
   #bytes: Buffer | null = null;
   #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
@@ -71,7 +71,7 @@ export class LogRecords {
   readonly #view = new LastView();
   #size = 0;
 
-  /** In bytes. */
+  /** The size of the encoded records, in bytes. */
   get size(): number {
     return this.#size;
   }
@@ -88,7 +88,7 @@ export class LogRecords {
 
   add({ entry, followsSync }: LogRecord): void {
     const { payload } = entry;
-    // The command is the end of its entry.
+    // The command comes last in an encoded entry, so a long one can be appended separately.
     const long = payload.kind === "command" && payload.command.length > SHORT_BYTES ? payload.command : null;
     writer.clear();
     const endAt = writer.reserve(1);
@@ -121,7 +121,7 @@ export class LogRecords {
     const from = sourceView.of(record);
     const to = this.#view.of(bytes);
     for (let at = start; at < end;) {
-      // Four bytes at a time, up to one that may need escaping.
+      // Fast path: copy four bytes at a time until a word may need escaping.
       for (; at + 4 <= end; at += 4, size += 4) {
         const word = from.getInt32(at, true);
         const notHigh = ~word & 0xfefefefe;
@@ -161,7 +161,7 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
   return { entry, followsSync: position % 2 === 1 };
 }
 
-/** Short records share buffers, because a buffer of its own costs more than decoding one. */
+/** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
 function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
   if (sharedSize + end - start > shared.length)
     [shared, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
@@ -173,7 +173,7 @@ function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
 function unescaped(stored: Buffer): Buffer {
   if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
-  // Only a damaged record ends in the middle of a pair.
+  // Only a damaged record ends inside an escape sequence. Leave that case to the scalar loop.
   const vectors = stored.at(-1) === ESCAPE ? null : vectorEscape();
   return bytes.subarray(
     0,
@@ -181,7 +181,7 @@ function unescaped(stored: Buffer): Buffer {
   );
 }
 
-/** Writes to `target` from `first` on. Returns where the result ends. */
+/** Unescapes into `target` at offset `first`. Returns the end offset of the result. */
 function unescapeBytes(bytes: Buffer, start: number, end: number, target: Buffer, first: number): number {
   let size = first;
   for (let at = start; at < end; at++) {

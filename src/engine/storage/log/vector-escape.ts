@@ -30,7 +30,7 @@ class VectorEscape {
     this.#memory = Buffer.from(this.#exports.memory.buffer);
   }
 
-  /** Writes `source` to `target` from `at` on, where twice its length must be free. Returns where it ends. */
+  /** Escapes `source` into `target` at `at`, where twice its length must be free. Returns the end offset. */
   escape(source: Buffer, target: Buffer, at: number): number {
     let size = at;
     for (let start = 0; start < source.length; start += BLOCK_BYTES) {
@@ -46,12 +46,12 @@ class VectorEscape {
     return size;
   }
 
-  /** Writes the bytes that `source` stands for to `target`, which is as long. Returns their number. */
+  /** Unescapes `source` into `target`, which must be as long. Returns the length of the result. */
   unescape(source: Buffer, target: Buffer): number {
     let size = 0;
     for (let start = 0; start < source.length;) {
       let end = Math.min(start + BLOCK_BYTES, source.length);
-      // A pair of bytes stays in one block.
+      // Do not split a two-byte escape sequence between blocks.
       if (end < source.length && source[end - 1] === ESCAPE) end -= 1;
       const length = this.#load(source, start, end);
       size += this.#memory.copy(target, size, OUTPUT_AT, this.#exports.unescape(0, length, OUTPUT_AT));

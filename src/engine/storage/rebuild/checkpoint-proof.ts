@@ -1,6 +1,6 @@
 /**
- * Reads every value of a member's checkpoint, as the evidence for deleting other copies (P15). The checksums of the files are not enough,
- * because a segment may carry the remains of a lost value (G11).
+ * Verifies every value of a member's checkpoint before other copies are deleted (rule P15). File checksums are not
+ * enough, because a segment may have been written with an already damaged value (rule G11).
  */
 import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
 import type { FileSum, SegmentInfo } from "../../kv/store/value-segment.ts";
@@ -58,7 +58,7 @@ async function checkSegment(
   return damaged;
 }
 
-/** Throws as SumCheck. */
+/** Yields a file's chunks. Throws if its size or checksum differs from `sum`. */
 async function* checkedChunks(source: FileSource, name: string, sum: FileSum): AsyncGenerator<Uint8Array> {
   for (const check = new SumCheck(name, sum); check.missingBytes > 0;) {
     const chunk = (await source(name, check.size)).subarray(0, check.missingBytes);

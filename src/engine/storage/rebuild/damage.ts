@@ -1,4 +1,4 @@
-/** Tells damage, which a rebuild mends, from the other reasons for which a start refuses the files of a member (P4, P10). */
+/** Distinguishes damage, which a rebuild repairs, from other reasons to refuse a member's files at startup (rules P4, P10). */
 import { isDamage, RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
@@ -26,7 +26,7 @@ const MAX_CORRECTED_BYTES = 8 * 1024;
 
 /** Ends a running member that cannot go on with its files. The process starts again, and rebuilds its files. */
 export class NeedsRebuildError extends RaftKvError {
-  /** For the log. */
+  /** The message that is logged before the restart. */
   readonly summary: string;
 
   constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
@@ -35,7 +35,7 @@ export class NeedsRebuildError extends RaftKvError {
   }
 }
 
-/** Ends a member whose cluster has a later incarnation of it (P18). */
+/** Stops a member whose files are outdated, because its cluster has a later incarnation of it. */
 export class RetiredFilesError extends RaftKvError {
   constructor(id: MemberId) {
     super(
@@ -48,7 +48,7 @@ export class RetiredFilesError extends RaftKvError {
 export interface Damage {
   /** Why a start refuses the files. */
   readonly error: RaftKvError;
-  /** Of the first damaged file. */
+  /** The path of the first damaged file. */
   readonly path: string;
 }
 
@@ -56,7 +56,7 @@ export interface Damage {
 export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberId): Promise<Damage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
-  // A member repairs damaged values while it runs, unless it has had to end for that.
+  // Values are verified only if the member has stopped for a damaged one. Otherwise it repairs them while it runs.
   const isMarked = isMarkedDamaged(fs, files);
   const found = await outcomeOf(async () =>
     closeSegments(
@@ -73,7 +73,7 @@ export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberI
     : null;
 }
 
-/** The mark only spares the next start from finding out again, so it is not synced. */
+/** Marks the files as those of an earlier incarnation. Not synced, because the next start can detect that again. */
 export function markRetired(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
   return fs.writeFile(`${directory}/${RETIRED_MARK}`, new Uint8Array());
 }
@@ -102,7 +102,7 @@ export async function hasDamagedState(
   const names = (await fs.listDirectory(directory)) ?? [];
   if (names.some(isFormat1Data)) return false;
   const bytes = await fs.readFile(stateFile);
-  // An interrupted restore leaves a snapshot alone.
+  // A snapshot alone does not show that the state file was lost: an interrupted restore leaves one too.
   if (bytes === null)
     return (
       names.some(isLogFile) ||
@@ -116,7 +116,7 @@ export async function hasDamagedState(
   }
 }
 
-/** Resolves to whether the state file had one flipped bit, and is right again. No other member has its term and vote. */
+/** Corrects a single flipped bit in the state file, and resolves to whether it did. No peer could supply the term and vote. */
 export async function correctStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
   const bytes = (await hasDamagedState(fs, files)) ? await fs.readFile(files.stateFile) : null;
   const corrected = bytes === null ? null : correctedStateFile(bytes);
@@ -134,7 +134,7 @@ function correctedStateFile(bytes: Uint8Array): Uint8Array | null {
       try {
         if (trial.equals(encodeStateFile(decodeStateFile("", trial)))) return trial;
       } catch {
-        // It was another bit.
+        // Flipping this bit gives no valid file, so try the next one.
       }
     }
     trial[at] = byte;

@@ -14,7 +14,7 @@ const MAX_KEPT_BYTES = 32 * 1024 * 1024;
 
 export interface DamagedFile {
   readonly name: string;
-  /** Its first 32 MiB; empty if it is missing. */
+  /** The first 32 MiB of the file; empty if it is missing. */
   readonly bytes: Uint8Array;
 }
 
@@ -42,7 +42,10 @@ export async function keepDamagedFile(
   return path;
 }
 
-/** Copies a file of a running member, if the disk allows it. Nothing is synced: a failed sync would have to end the member (P5). */
+/**
+ * Saves a copy of a running member's damaged file, if possible. Not synced, because a failed sync would have to stop
+ * the member.
+ */
 export async function keepWhileRunning(fs: FileSystem, directory: string, path: string): Promise<void> {
   await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfExpected);
 }

@@ -4,11 +4,11 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { isServerData, type ServerFiles, STATE_COPY } from "../server-files.ts";
 import { stateOrNull, isOlderThanCopy, type ServerState } from "../state-file.ts";
 
-/** The name under which a source has its state file. */
+/** The name by which the state file is requested from a `FileSource`. */
 export const STATE_FILE = "state";
 /** The name under which a member that starts from a copy reports the last entry of its log, as a text record. */
 export const COPY_END = "copy-end";
-/** Takes two seconds at 1 Mbit/s. */
+/** A chunk of this size takes two seconds on a 1 Mbit/s link. */
 const CHUNK_BYTES = 256 * 1024;
 
 /** Resolves to the bytes of a file from `offset` on: one chunk, or fewer at its end. A missing file is empty. Rejects with RaftKvError. */

@@ -6,7 +6,7 @@ export interface KeyRecord extends ValueName {
   readonly offset: number;
 }
 
-/** Yields the records of a keys file, those of one chunk at a time. They are unchecked, and mean nothing after damage. */
+/** Yields the records of a keys file, one batch per chunk. They are not verified, and are garbage after a damaged one. */
 export async function* keyRecordsOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly KeyRecord[]> {
   let [rest, offset] = [Buffer.alloc(0), 0];
   for await (const chunk of chunks) {
@@ -26,7 +26,7 @@ export async function* keyRecordsOf(chunks: AsyncIterable<Uint8Array>): AsyncGen
   }
 }
 
-/** Yields all that looks like the head of a record, also after damage: it trusts no length to find the next one. */
+/** Yields everything that looks like a record header. Ignores the length fields, so it also finds records after damage. */
 export async function* plausibleHeadsOf(
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<readonly RecordHead[]> {

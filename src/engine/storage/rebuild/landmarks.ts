@@ -1,22 +1,26 @@
 /**
- * Locates values in a values file whose keys file is damaged or missing (G12).
+ * Locates values in a values file whose keys file is damaged or missing (rule G12).
  *
- * A value's own CRC-32 must not be sought at every offset: in 128 MiB, other bytes match it once in 32 searches. So the search is for
- * landmarks: the values that any keys file lists beside the wanted one. They give a few offsets, at which its own checksum decides.
+ * Searching every offset for a value's own CRC-32 is unsafe: in 128 MiB, other bytes match it once in 32 searches. So
+ * the search is for anchors: values that any keys file lists next to the wanted one. They give a few offsets, at which
+ * the wanted value's checksum decides.
+ *
+ * Example: a keys file lists A (100 bytes) right before the wanted B. A scan finds A's checksum at offset 4000, so B's
+ * checksum is tested at offset 4100.
  */
 import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
 import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
 import type { ReadFile } from "../fs/file-system.ts";
 import { plausibleHeadsOf } from "./key-records.ts";
 
-/** On each side, because the nearest one may be damaged, too. */
+/** How many neighbours on each side of a value serve as anchors. The nearest one may be damaged too. */
 const NEIGHBOURS = 2;
-/** Their product bounds the offsets that are tried for a value in a file, and so the chance of a false match. */
+/** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
 const MAX_LANDMARKS = 16;
 const MAX_OCCURRENCES = 8;
 /** Up to this length, different values have different checksums. */
 const UNIQUE_BYTES = 4;
-/** Takes about a millisecond to scan. */
+/** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
 const FILTER_MASK = 0xffff;
 
@@ -24,12 +28,12 @@ type ValueSum = Pick<ValueName, "valueLength" | "valueChecksum">;
 
 interface Landmark extends ValueSum {
   readonly wanted: ValueName;
-  /** From the start of the landmark to the start of the wanted value. */
+  /** The offset of the wanted value relative to the anchor's start, in bytes. */
   readonly distance: number;
 }
 
 export class LandmarkSearch {
-  /** By `sumOf`. */
+  /** The values found so far, by length and checksum. */
   readonly #found = new Map<string, Uint8Array>();
   readonly #byChecksum: ReadonlyMap<number, readonly ValueName[]>;
   readonly #landmarks: ReadonlyMap<ValueName, Map<string, Landmark>>;
@@ -46,9 +50,9 @@ export class LandmarkSearch {
     return this.#found.get(sumOf(name)) ?? null;
   }
 
-  /** Takes landmarks from a keys file, which may be damaged. */
+  /** Collects anchors from a keys file, which may be damaged. */
   async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
-    /** The nearest first. */
+    /** The preceding records, nearest first. */
     const recent: ValueSum[] = [];
     for await (const heads of plausibleHeadsOf(chunks)) {
       for (const head of heads.filter(({ valueLength }) => valueLength > 0)) {
@@ -64,8 +68,8 @@ export class LandmarkSearch {
   }
 
   /**
-   * Reads a values file at most once for each length of a landmark. Skips the landmarks in `fruitless`, and adds those that locate
-   * nothing in this file.
+   * Searches a values file, with at most one scan per anchor length. Skips the anchors in `fruitless`, and adds to it
+   * those that locate nothing in this file.
    */
   async searchValues(file: ReadFile, fruitless: Set<string>): Promise<void> {
     const all = [...this.#landmarks.values()].flatMap((landmarks) => landmarks.values().toArray());
@@ -103,7 +107,7 @@ export class LandmarkSearch {
     }
   }
 
-  /** A value that is found locates its neighbours without a scan. */
+  /** Tests whether a value is at an offset. If so, tests its wanted neighbours too, which saves a scan. */
   async #tryOffset(
     file: ReadFile,
     first: ValueName,
@@ -137,7 +141,7 @@ async function offsetsOf(
   checksums: readonly number[],
 ): Promise<ReadonlyMap<number, readonly number[]>> {
   const offsets = new Map(checksums.map((checksum): [number, number[]] => [checksum, []]));
-  // Spares most bytes a lookup in the map.
+  // This prefilter avoids the map lookup at most offsets.
   const filter = new Uint8Array(FILTER_MASK + 1);
   for (const checksum of checksums) filter[checksum & FILTER_MASK] = 1;
   const window = new RollingCrc32(await file.read(0, length));

@@ -30,10 +30,13 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
 }
 
 /**
- * Lets a member whose log has lost its end start with the rest, and abstain until it has the lost entries again (P17). The file keeps its
- * name, so an intact copy can be put back. That takes a known end, and at least three voters: with fewer, no leader might ever
- * be elected. `isVouchedFor`: the other member of a cluster of two is a voter with intact files. It has every committed entry, and every
- * leader needs its vote, so this one need not abstain. That does not hold if this log names more voters: they can commit without it.
+ * Truncates a log that has lost its end, so that the member can start. It abstains until it has the lost entries again.
+ * The file keeps its name, so an intact copy can be put back. This needs a known end and at least three voters: with
+ * fewer, no leader might ever be elected.
+ *
+ * `isVouchedFor` means that the other member of a cluster of two is a voter with intact files. That peer has every
+ * committed entry, and every leader needs its vote, so this member need not abstain. That does not hold if this log
+ * names more voters, which can commit without the peer.
  */
 export async function cutLostEnd(
   fs: FileSystem,

@@ -10,12 +10,12 @@ import { readFragment } from "./log-fragment.ts";
 /** Resolves to the last readable entry; null if nothing names the files of the log. Rejects as `source`. */
 export async function readLogEnd(source: FileSource): Promise<SnapshotPosition | null> {
   let end: SnapshotPosition | null = null;
-  // Either may be damaged, or older than the other one.
+  // Read both the state file and its copy, because either may be damaged or outdated.
   for (const name of [STATE_FILE, STATE_COPY]) {
     const state = await readState(source, name).catch(nullIfExpected);
     if (state !== null) end = later(end ?? ORIGIN, await endOfNamed(source, state));
   }
-  // Both may be older than the last log file.
+  // Follow log files that were created after both state files were written.
   while (end !== null) {
     const next = await endOfNamed(source, { snapshot: null, log: [logFileName(end.index + 1)] });
     if (!endsBefore(end, next)) break;

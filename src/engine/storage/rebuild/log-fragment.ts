@@ -1,11 +1,13 @@
 /**
- * Puts a damaged log together again from what is readable in the log files of all members (P14).
+ * Puts a damaged log together again from what is readable in the log files of all members (rule P14).
  *
  * An entry of another member belongs to this member's log if
  *   - the same file has a later entry of this log, with the same index and term (Log Matching, Raft §5.3), or
  *   - this log has a later entry of the same term, because one leader has then appended both.
  *
- * A misdirected write can put intact records of replaced entries into a file. `withoutStrays` keeps them out of that proof.
+ * For example, entry 41 is damaged here, and entry 42 has term 7. A peer's entry 41 is accepted if it has term 7, or if
+ * its file also has entry 42 of term 7. A misdirected write can put intact records of replaced entries into a file.
+ * `withoutStrays` keeps them out of that proof.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -16,14 +18,14 @@ import { decodeTextRecord } from "../text-record.ts";
 /** Parts of one log. */
 export interface KnownEntries {
   readonly entries: Map<LogIndex, Entry>;
-  /** Of the entries, and of the one before the file if the header is intact. */
+  /** The term of each entry, and of the entry before the file if the header is intact. */
   readonly terms: Map<LogIndex, Term>;
 }
 
 /** What is readable of one log file. */
 export interface LogFragment extends KnownEntries {
   readonly firstIndex: LogIndex;
-  /** Whether the file has records that no log can have together. */
+  /** Whether the file has records whose indexes and terms cannot come from one log. */
   isMixed: boolean;
   /** Whether unreadable bytes follow the last entry. */
   hasDamagedEnd: boolean;
@@ -33,12 +35,12 @@ export interface LogFragment extends KnownEntries {
 /** The entries at the end of a log that follow each other without a gap. */
 export interface LogSuffix {
   readonly baseIndex: LogIndex;
-  /** Of the entry before the first one; null if it is not known. */
+  /** The term of the entry at `baseIndex`, just before `entries`; null if unknown. */
   readonly baseTerm: Term | null;
   readonly entries: readonly Entry[];
 }
 
-/** `name` is that of the log file, and tells its first index. */
+/** Decodes the readable records of a log file, skipping damage. The first index is taken from the file's `name`. */
 export function readFragment(name: string, file: Buffer): LogFragment {
   const bytes = withoutPadding(file);
   const lastIndex = Number(name.replaceAll(/\D/g, "")) - 1;
@@ -53,11 +55,11 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   let readableEnd = bytes.indexOf("\n") + 1;
   const header = JSON.parse(decodeTextRecord(bytes, 0, readableEnd - 1) ?? "null");
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
-  // The newline is not that of the header.
+  // If a record ends before the first newline, the header's newline is lost. Scan from the start then.
   if (bytes.subarray(0, readableEnd).includes(END)) readableEnd = 0;
   const seen: SnapshotPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
   for (let start = readableEnd, end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
-    // Zeroed bytes swallow the end of the record before the next one.
+    // Skip zeroed bytes, which may have erased the previous record's END.
     start += bytes.subarray(start, end).lastIndexOf(0) + 1;
     const entry = decodeLogRecord(bytes, start, end)?.entry;
     if (entry === undefined || entry.index < fragment.firstIndex) continue;
@@ -71,7 +73,7 @@ export function readFragment(name: string, file: Buffer): LogFragment {
   return fragment;
 }
 
-/** In a log, each index has one term, and terms never fall. */
+/** Returns whether the positions can come from one log: each index has one term, and terms never decrease. */
 function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
   return positions
     .toSorted((a, b) => a.index - b.index || b.term - a.term)

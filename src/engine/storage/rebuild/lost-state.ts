@@ -1,4 +1,7 @@
-/** Gives a member whose state file is lost a new one, with the log that it has. server/lifecycle/model/roll-call.ts says when that is safe (P21). */
+/**
+ * Recreates a member's lost state file, and keeps its log. server/lifecycle/steps/roll-call.ts says when that is safe
+ * (rule P21).
+ */
 import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";
@@ -12,10 +15,16 @@ import { logFileName, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile, readStateCopy } from "../state-file.ts";
 import { hasDamagedState } from "./damage.ts";
 
-/** The copy of the state file lags only by what a power loss takes from the page cache. No cluster has this many elections in that time. */
+/**
+ * The term is raised by this much, past any forgotten vote. The state file's copy lags only by what a power loss takes
+ * from the page cache, and no cluster holds this many elections in that time.
+ */
 const SKIPPED_TERMS = 1000;
 
-/** Resolves to false if the files do not tell what the member has acknowledged. `highestTerm` is that of all other voters. */
+/**
+ * Writes a new state file. Resolves to false if the files do not show what the member has acknowledged. `highestTerm`
+ * is the highest term among all other voters.
+ */
 export async function replaceLostState(
   fs: FileSystem,
   files: ServerFiles,

@@ -1,10 +1,10 @@
 /**
- * Rebuilds the damaged files of a stopped member, so that it forgets nothing (P14). This is protocol-aware recovery (Alagappan et al.,
+ * Rebuilds the damaged files of a stopped member, so that it forgets nothing (rule P14). This is protocol-aware recovery (Alagappan et al.,
  * FAST 2018). It needs the member's state file and must know where its log ended, but needs no leader and no majority:
  *
  *   1. Put the log together, backwards from its end, from the log files of all members (log-fragment.ts).
  *   2. Find a snapshot that reaches that log: its own, or that of any member. A snapshot has only committed entries, so it may
- *      replace a log that is shorter or contradicts it, as one from a leader does. If all are damaged, mend one (snapshot-copy.ts).
+ *      replace a log that is shorter or contradicts it, as one from a leader does. If all are damaged, repair one (snapshot-copy.ts).
  *   3. Write the files of that snapshot that are missing or damaged here (segment-copy.ts), and the entries after it.
  *   4. Replace the state file. If another member's snapshot takes the place of the files, set them aside.
  *
@@ -65,7 +65,7 @@ interface Rebuild {
   readonly fs: FileSystem;
   readonly files: ServerFiles;
   readonly own: Donor;
-  /** This member is the first. */
+  /** The members whose files can be read, beginning with this one. */
   readonly donors: readonly Donor[];
   /** Whether the member may keep a damaged values file of its own. */
   readonly keepsDamage: boolean;
@@ -97,7 +97,8 @@ export async function rebuildFiles(
   if (lastIndex === null) return false;
   const anchors = [...anchorAt(snapshotPosition), ...anchorAt(synced?.isExact === true ? synced : null)];
   const suffix = provenSuffix(lastIndex, [...withoutStrays(log), ...anchors], fragments);
-  // A member that has ended for a damaged value would meet it again, so it first looks for a state without it (G11).
+  // A member that has stopped for a damaged value would hit it again, so it first looks for a state without that
+  // damage.
   const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
     if (await rebuildFrom(rebuild, donor, await snapshotOf(donor), suffix)) return true;
@@ -107,7 +108,7 @@ export async function rebuildFiles(
   return rebuildFromMended(lenient, suffix);
 }
 
-/** Sets the files of a member aside, and gives it the state of one that rejoins (P9). */
+/** Sets a member's files aside, and writes the empty state with which it rejoins its cluster. */
 export async function emptyFiles(
   fs: FileSystem,
   files: ServerFiles,
@@ -118,7 +119,7 @@ export async function emptyFiles(
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
   await beginSetAside(fs, files, state);
-  // The copy may have a later term, of an election that the earlier incarnation has not won.
+  // Delete the state file's copy: it may have a later term, from an election that the earlier incarnation did not win.
   await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
@@ -130,7 +131,10 @@ async function donorOf(source: FileSource, name: string, { identity }: ServerSta
   return state.identity.clusterId === identity.clusterId ? { source, state } : null;
 }
 
-/** A running member may replace entries between two chunks, which would mix two logs. So only what two reads agree on counts. */
+/**
+ * Reads a donor's log files twice, and keeps what both reads agree on. A running member may replace entries between two
+ * chunks, which would mix two logs.
+ */
 async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragment[]> {
   const fragments: LogFragment[] = [];
   for (const name of state.log) {
@@ -142,7 +146,7 @@ async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragme
   return fragments;
 }
 
-/** The last entry of the member's snapshot, and the marked one, belong to its log, also if no log file has them. */
+/** Returns a fragment with only a position. The snapshot and the end mark each give a term, even if no log file has the entry. */
 function anchorAt(position: SnapshotPosition | null): readonly KnownEntries[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
@@ -157,21 +161,22 @@ async function snapshotOf({ source, state }: Donor): Promise<Buffer | null> {
   return state.snapshot === null ? null : readFrom(source, state.snapshot);
 }
 
-/** Steps 2 to 4, with what can be made of the damaged snapshots. */
+/** Tries the rebuild with snapshots that are spliced together from damaged copies. */
 async function rebuildFromMended(rebuild: Rebuild, suffix: LogSuffix): Promise<boolean> {
   for (const donor of rebuild.donors) {
     const bytes = await snapshotOf(donor);
     if (bytes === null || (await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected)) !== null) continue;
     const alike = rebuild.donors.filter((each) => each !== donor && indexOf(each) === indexOf(donor));
     const copies = (await Promise.all(alike.map(snapshotOf))).filter((copy) => copy !== null);
-    // The result counts as another member's: it is not on this disk, and may describe other segments.
+    // Clone the donor, so that the repaired snapshot counts as a peer's: it is not on this disk, and may list other
+    // segments.
     for (const mended of mendedSnapshots(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
   return false;
 }
 
-/** Steps 2 to 4, with `bytes` as the snapshot of `donor`. */
+/** Rebuilds the files from `bytes`, the donor's snapshot (steps 2 to 4 above). Resolves to whether that was possible. */
 async function rebuildFrom(
   rebuild: Rebuild,
   donor: Donor,
@@ -202,7 +207,7 @@ async function rebuildFrom(
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
   if (donor !== own) await beginSetAside(fs, files, state);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
-  // The snapshot may have contradicted the marked entry.
+  // Reset the end mark, because the snapshot may have replaced the entry that it names.
   await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }
@@ -260,7 +265,10 @@ async function gatherSegments(
   }
 }
 
-/** Members that have applied the same entries mostly have the same segments, in the same order. */
+/**
+ * Reads a file of the donor's segment at position `at`. Members that have applied the same entries usually have the
+ * same segments in the same order.
+ */
 async function readPart(
   { source, state }: Donor,
   at: number,
@@ -273,7 +281,7 @@ async function readPart(
     : readFrom(source, valueFileName(number, part), info[part].size);
 }
 
-/** Resolves to the names of the log's files. */
+/** Writes the entries to one new log file. Resolves to the file names for the state file. */
 async function writeLog(
   rebuild: Rebuild,
   { index, term }: SnapshotPosition,
@@ -289,7 +297,7 @@ async function writeLog(
   return [logFileName(firstIndex)];
 }
 
-/** As replaceFile, through a temporary file that a start deletes. */
+/** Replaces a file atomically and durably, through a temporary name that is cleaned up at startup. */
 async function writeWhole({ fs, files: { directory } }: Rebuild, name: string, bytes: Buffer): Promise<void> {
   const temporary = `${directory}/${receivedSnapshotName(1)}`;
   await makeDirectoryDurably(fs, directory);

@@ -1,4 +1,4 @@
-/** What the damaged files of a member still tell. Reading them changes nothing. */
+/** Reads what can still be recovered from a member's damaged files, without changing them. */
 import { isDamage, nullIfExpected } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
@@ -25,19 +25,19 @@ import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 const HEADER_BYTES = 64 * 1024;
 
 export interface RecoverableState {
-  /** null: the state file is lost, or is an older copy. */
+  /** The state file's content; null if it is lost or outdated. */
   readonly state: ServerState | null;
-  /** null: no file names it. */
+  /** The cluster id; null if no readable file has it. */
   readonly clusterId: string | null;
-  /** The latest that is readable; empty if there is none. */
+  /** The latest readable membership; empty if there is none. */
   readonly configuration: Configuration;
-  /** One for each file of the log, in order. */
+  /** The readable part of each log file, in order. */
   readonly log: readonly LogFragment[];
   /** Whether the snapshot is readable, and has authentication enabled. */
   readonly snapshotHasUsers: boolean;
-  /** null: the files do not tell. */
+  /** How far the log was synced; null if unknown. */
   readonly synced: SyncedEnd | null;
-  /** From the first line of the snapshot, if that is intact. */
+  /** The snapshot's last entry; null unless its header is intact. */
   readonly snapshotPosition: SnapshotPosition | null;
 }
 
@@ -50,7 +50,7 @@ interface Header {
 }
 
 interface FoundSnapshot extends Header {
-  /** null: there is no snapshot. */
+  /** The snapshot's file name; null if there is no snapshot. */
   readonly name: string | null;
 }
 
@@ -76,7 +76,7 @@ export async function readRecoverableState(
   const later = logFilesAfter(snapshot.position?.index ?? 0, names);
   for (const name of new Set([...later, ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
-    // Not `readFrom`: after a failed read, a part of the log would pass for all of it.
+    // `readFrom` would hide a read error, and a part of the log would then pass for all of it.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
     clusterId ??= headerOf(bytes).clusterId;
     // A left-over file may be from before --force-new-cluster.
@@ -86,7 +86,7 @@ export async function readRecoverableState(
     )
       continue;
     const untorn = readFragment(name, bytes.subarray(0, intactEnd(path, bytes, clusterId ?? "", id)));
-    // What was synced is no torn write.
+    // If the end mark shows that later entries were synced, the file's tail is no torn write, so read it too.
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
   if ((snapshot.clusterId ?? clusterId) !== clusterId)

@@ -2,12 +2,12 @@
 import { crc32 } from "node:zlib";
 import type { FileSum } from "../../kv/store/value-segment.ts";
 
-/** Two copies that differ in more places are not combined: each place doubles the work, and the chance of a wrong match. */
+/** Copies that differ in more ranges than this are not combined: each range doubles the work and the chance of a false match. */
 const MAX_PLACES = 6;
-/** Differences that are closer count as one place, and so do those in one run of zeros, such as a lost block. */
+/** Differences closer than this count as one range, and so do those in one run of zeros, such as a lost block. */
 const NEARBY_BYTES = 8;
 
-/** Bytes in which two copies differ. */
+/** A byte range in which two copies differ. */
 interface Place {
   readonly start: number;
   end: number;
@@ -37,13 +37,13 @@ export async function intactCopy(
   return null;
 }
 
-/** Returns whether the difference at `at` has the same cause as those of the place before it. */
+/** Returns whether the difference at `at` extends the preceding range. */
 function belongsTo({ end }: Place, at: number, base: Buffer, other: Buffer): boolean {
   if (at < end + NEARBY_BYTES) return true;
   return [base, other].some((copy) => copy.subarray(end - 1, at + 1).every((byte) => byte === 0));
 }
 
-/** Takes from `other` what is zero in `base`. That mends any number of lost blocks, also adjacent ones. */
+/** Fills the zero bytes of `base` from `other`, which repairs any number of lost blocks. Returns null if the checksum fails. */
 function fillZeros(base: Buffer, other: Buffer, sum: FileSum): Buffer | null {
   const filled = Buffer.from(base);
   for (let at = 0; at < other.length; at++) if (base[at] === 0) filled[at] = other[at] ?? 0;

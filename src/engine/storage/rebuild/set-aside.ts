@@ -1,5 +1,5 @@
 /**
- * Keeps files that a member no longer uses, but cannot prove to be replaced (P15). Each `server_<i>/set-aside-<number>/` is laid out as a
+ * Keeps files that a member no longer uses, but cannot prove to be replaced (rule P15). Each `server_<i>/set-aside-<number>/` is laid out as a
  * state directory, so `raftkv inspect` and `raftkv salvage` read it. The member takes copies of values from it (spare-copies.ts).
  *
  * A member gives up the files that its state file names in three steps:
@@ -35,7 +35,7 @@ export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<
   return numbers.toSorted((a, b) => a - b).map((number) => numbered(files, number));
 }
 
-/** Does step 1. */
+/** Creates the set-aside directory, with copies of the current and the next state file (step 1 above). */
 export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: ServerState): Promise<void> {
   const aside = await openDirectory(fs, files);
   const contents: readonly (readonly [string, Uint8Array | null])[] = [
@@ -52,7 +52,7 @@ export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: Se
   await fs.syncDirectory(aside.stateDir);
 }
 
-/** Resolves to whether step 3 is still to be done for this state. */
+/** Resolves to whether files remain to be moved aside, because a crash came after `state` was written. */
 export async function isSettingAside(
   fs: FileSystem,
   files: ServerFiles,
@@ -63,7 +63,7 @@ export async function isSettingAside(
   return next !== null && Buffer.compare(next, encodeStateFile(state)) === 0;
 }
 
-/** Does step 3, also without the steps before it. */
+/** Moves the named files to a set-aside directory (step 3 above). Also works without `beginSetAside`. */
 export async function setAside(fs: FileSystem, files: ServerFiles, names: readonly string[]): Promise<void> {
   const aside = await openDirectory(fs, files, names);
   for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
@@ -110,7 +110,7 @@ export async function discardSetAside(fs: FileSystem, aside: ServerFiles, eviden
   for (const path of [aside.directory, aside.stateDir]) await fs.removeDirectory(path);
 }
 
-/** Resolves to the directory of step 1 if none of the `names` is taken there, or else to a new one. */
+/** Resolves to the directory from `beginSetAside` if it has none of `names`, or else to a new one. */
 async function openDirectory(
   fs: FileSystem,
   files: ServerFiles,

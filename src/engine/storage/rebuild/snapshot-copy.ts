@@ -1,9 +1,9 @@
-/** Makes an intact snapshot file of damaged ones. The checksum in its last line decides, when the result is loaded. */
+/** Splices an intact snapshot file together from damaged copies. Loading the result verifies it by its final checksum. */
 import { decodeTextRecord } from "../text-record.ts";
 
 const NEWLINE = 0x0a;
 
-/** Returns what `damaged` may have been, the best guess first. `copies` are snapshots at the same entry. */
+/** Yields candidate repairs of `damaged`, the most likely first. `copies` are snapshots at the same entry. */
 export function* mendedSnapshots(damaged: Buffer, copies: readonly Buffer[]): Generator<Buffer> {
   for (const copy of copies) yield Buffer.concat(intactLines([damaged, copy]));
   if (copies.length > 1) yield Buffer.concat(intactLines([damaged, ...copies]));

@@ -1,5 +1,5 @@
 /**
- * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (G12). That needs no state
+ * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (rule G12). That needs no state
  * file and no checkpoint, because the key, the length and the checksum identify a value. Without an intact keys file, see landmarks.ts.
  */
 import { basename } from "node:path";
@@ -16,11 +16,11 @@ import { LandmarkSearch } from "./landmarks.ts";
 import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
-/** Of the results that are remembered. A value that was forgotten is searched for again. */
+/** Limits for the cache of search results. An evicted value is searched for again. */
 const MAX_FOUND_BYTES = 16 * 1024 * 1024;
 const MAX_ABSENT = 1_000_000;
 
-/** By key. */
+/** The values to search for, by key. */
 type Wanted = ReadonlyMap<ByteString, readonly ValueName[]>;
 
 interface KeysFile {
@@ -34,12 +34,12 @@ export class SpareCopies {
   readonly #readsOwnSegments: boolean;
   readonly #found = new Map<string, Uint8Array>();
   #absent = new Set<string>();
-  /** By values file: the landmarks that have located nothing. While any file is unreadable, the search is repeated without them. */
+  /** The anchors that located nothing, by values file. A search that is repeated for an unreadable file skips them. */
   readonly #fruitless = new Map<string, Set<string>>();
   readonly #queued = new Map<string, ValueName>();
   #isSearching = false;
 
-  /** `readsOwnSegments`: the member has no store, because it waits for a rebuild. */
+  /** Set `readsOwnSegments` to search the member's own segments too, when it awaits a rebuild and has no open store. */
   constructor(fs: FileSystem, files: ServerFiles, readsOwnSegments: boolean) {
     this.#fs = fs;
     this.#files = files;
@@ -83,7 +83,7 @@ export class SpareCopies {
     if (this.#found.values().reduce((sum, { length }) => sum + length, 0) > MAX_FOUND_BYTES)
       this.#found.clear();
     if (this.#absent.size > MAX_ABSENT) this.#absent.clear();
-    // `searchAgain` also discards the result of a search that is in flight.
+    // Capture the current set, so that `searchAgain` also discards the result of this search.
     const absent = this.#absent;
     const hasReadAll =
       aside !== null &&
@@ -96,7 +96,7 @@ export class SpareCopies {
     this.#isSearching = false;
   }
 
-  /** Resolves to whether every file could be read. */
+  /** Searches the log and the set-aside files for the wanted values. Resolves to whether every file was readable. */
   async #search(aside: readonly ServerFiles[], wanted: Wanted): Promise<boolean> {
     const places = [this.#files, ...aside];
     const withSegments = this.#readsOwnSegments ? places : aside;
@@ -129,7 +129,7 @@ export class SpareCopies {
     return hasReadAll;
   }
 
-  /** Resolves to whether the lengths in the keys file add up to the size of the values file. */
+  /** Searches one segment. Resolves to whether the lengths in its keys file add up to the size of its values file. */
   async #searchSegment(keys: KeysFile, valuesPath: string, wanted: Wanted): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
@@ -204,7 +204,7 @@ function keysNameOf(valuesPath: string): string {
   return `${basename(valuesPath, ".values")}.keys`;
 }
 
-/** Finds a record whose key is damaged. The checksum alone may be that of very many equal values. */
+/** Returns an id that finds a record even if its key is damaged. The checksum alone could match very many equal values. */
 function writeOf({ modRevision, valueChecksum }: ValueName): string {
   return `${modRevision} ${valueChecksum}`;
 }
@@ -215,7 +215,7 @@ function mayName(record: ValueName, name: ValueName): boolean {
   return fields.filter((field) => record[field] === name[field]).length >= 2;
 }
 
-/** Without the revision, so that a value is also found after a put that has kept it. */
+/** Returns a value's cache key. It omits the revision, so that the value is also found after a put that has kept it. */
 function idOf({ key, valueLength, valueChecksum }: ValueName): string {
   return `${valueLength} ${valueChecksum} ${key}`;
 }

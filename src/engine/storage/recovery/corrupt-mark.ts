@@ -1,4 +1,4 @@
-/** Empty files that keep a server from starting after its state (D3) or its history (D5) has differed from that of the majority. */
+/** Marker files that keep a server from starting after its state or history has diverged from the majority's (rules D3, D5). */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -13,7 +13,7 @@ export class CorruptStateError extends RaftKvError {
   }
 }
 
-/** Its files are intact, so commands may read them, and a cluster may be forced from them. */
+/** The server's history has diverged. Its files are intact, so commands and --force-new-cluster may still use them. */
 export class OtherHistoryError extends RaftKvError {
   constructor(id: MemberId) {
     super(

@@ -1,5 +1,5 @@
 /**
- * Makes a stopped server the only member of a new cluster, with all its data (B5):
+ * Makes a stopped server the only member of a new cluster, with all its data (rule B5):
  *
  *   1. Apply the whole log, which appends its values to new segments. The segments of the checkpoint stay as they are.
  *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
@@ -51,7 +51,7 @@ import { LineageRecorder } from "../../kv/state/lineage.ts";
 export interface FormerCluster {
   readonly clusterId: string;
   readonly own: Member;
-  /** Without this server. */
+  /** The members other than this server. */
   readonly others: Configuration;
   /** The end of this server's log. */
   readonly last: SnapshotPosition;
@@ -59,7 +59,7 @@ export interface FormerCluster {
 
 export interface Forcing {
   readonly clusterId: string;
-  /** What is added to the revision. Unless it is 0, all earlier revisions are compacted (B2). */
+  /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
   readonly bump: number;
   /** Where the server is from now on. Default: where its former cluster lists it. */
   readonly address?: string;
@@ -71,7 +71,7 @@ export interface ForcedCluster {
   readonly former: FormerCluster;
   /** The last entry of the former cluster that the server had. */
   readonly last: SnapshotPosition;
-  /** See StoppedServer. */
+  /** A description of the log's lost end; null if nothing is lost. */
   readonly lostEnd: string | null;
   readonly stateDamage: string | null;
   /** The transactions that needed a lost value, one line for each. */
@@ -80,11 +80,14 @@ export interface ForcedCluster {
   readonly wasCatchingUp: boolean;
   readonly keys: number;
   readonly revision: number;
-  /** Those of the former cluster. The new one raises its own. */
+  /** The alarms of the former cluster, which the new one does not inherit. */
   readonly endedAlarms: readonly Alarm[];
 }
 
-/** Rejects as openServerStorage and `check`, and with RaftKvError "diskFull", or "invalidArgument" for too large a bump. */
+/**
+ * Performs --force-new-cluster on a stopped server's files. Rejects like openServerStorage and `check`, and with
+ * RaftKvError "diskFull", or "invalidArgument" for too large a bump.
+ */
 export async function forceServerStorage(
   fs: FileSystem,
   stateDir: string,
@@ -121,13 +124,14 @@ async function force(
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
   const former = { clusterId: server.identity.clusterId, own, others, last };
   await check(former);
-  // New segments take the numbers of left-over ones.
+  // Clear leftover files first, because new segments reuse their numbers.
   await clearLeftOvers(fs, files, server.leftOvers);
   for (const mark of [RETIRED_MARK, OTHER_HISTORY_MARK, CLAIMED_MARK, DAMAGE_MARK])
     await removeFile(fs, `${files.directory}/${mark}`, "noData");
   const { state: old, leftOut } = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
   const state = forcedState(old, serverId, clusterId, bump);
-  // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.
+  // The position is one entry past the log, as after an election, so the checkpoint gets a new name even with an empty
+  // log.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
   const { version } = state.clusterInfo;
   const header = { clusterId, position, configuration: members, version };
@@ -163,7 +167,7 @@ async function force(
   };
 }
 
-/** A server whose removal is in its log is found in an earlier configuration. */
+/** Returns this server's member record, from an earlier configuration if its log has its removal. */
 function ownMember({ files, identity: { serverId }, configurations }: StoppedServer): Member {
   const own = configurations.map((members) => memberOf(members, serverId)).find((found) => found !== null);
   if (own !== undefined) return own;
@@ -182,7 +186,7 @@ function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number
   // The attributes of the lost members stay, so that no new member gets one of their ids.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
-  // The former cluster may have another entry at the index that this one skips.
+  // Add a no-op of term 0 to the lineage, because the former cluster may have a different entry at the skipped index.
   const recorder = new LineageRecorder(old.lineage);
   recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } });
   return {
@@ -201,7 +205,7 @@ function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number
   };
 }
 
-/** Resolves to what the state file must name, which is durable. */
+/** Writes a durable checkpoint. Resolves to its name and segment numbers, for the state file. */
 async function writeCheckpoint(
   fs: FileSystem,
   { directory }: ServerFiles,

@@ -1,4 +1,7 @@
-/** Tells by lineages (K5) whether files that are no longer used have writes that the running cluster lacks. Reads no keys or values. */
+/**
+ * Compares lineages (rule K5) to find out whether unused files have writes that the running cluster lacks. Reads no
+ * keys or values.
+ */
 import { nullIfExpected } from "../../../base/errors.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import type { StateReader } from "../../kv/state-reader.ts";
@@ -13,14 +16,23 @@ import { readWithoutSegments } from "./server-recovery.ts";
 import { missesSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
-  /** False: the files are of the running cluster, whose majority has each committed entry unless its disks were rolled back. */
+  /**
+   * Whether only a matching lineage shows that the files are redundant. False for files of the running cluster, whose
+   * majority has every committed entry unless its disks were rolled back.
+   */
   readonly needsProof: boolean;
-  /** The last entry that counts. With `needsProof`, that is the last command, because a follower learns of a commit after the client. */
+  /**
+   * The last entry to compare. With `needsProof` it is the last command, because a follower learns of a commit after
+   * the client.
+   */
   readonly index: LogIndex;
   readonly waypoints: readonly Waypoint[];
 }
 
-/** `clusterId` is the cluster that vouches for its own files, or null. Rejects with RaftKvError if the directory cannot be read. */
+/**
+ * Reads the lineage of unused files. Files of `clusterId`, if given, are presumed redundant. Rejects with RaftKvError
+ * if the directory cannot be read.
+ */
 export async function readFormerHistory(
   fs: FileSystem,
   files: ServerFiles,

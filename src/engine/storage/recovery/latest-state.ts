@@ -16,7 +16,7 @@ import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.
 import { readNamed } from "./log-recovery.ts";
 
 export interface LatestState {
-  /** Later log files that a state file names stay named, so that the reader finds the loss. */
+  /** The chosen files. Unreadable later log files stay listed, so that the reader detects the loss. */
   readonly state: ServerState;
   /** Why a snapshot with later entries cannot be loaded; null if the state files name none. */
   readonly snapshotDamage: string | null;
@@ -27,7 +27,10 @@ interface Candidate {
   readonly last: SnapshotPosition;
 }
 
-/** If nothing can be read, the result names files whose errors say why. */
+/**
+ * Chooses the files that reach the latest entry. If none is readable, returns those of the state file, whose read
+ * errors say why.
+ */
 export async function latestState(
   fs: FileSystem,
   directory: string,
@@ -57,7 +60,8 @@ function latestFirst(saved: ServerState, copy: ServerState | null): readonly Ser
   if (copy?.identity.serverId !== saved.identity.serverId || isOlderThanCopy(copy, saved)) return [saved];
   const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
   const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
-  // The copy has another cluster after a forced start. Only its files can show that it belongs here.
+  // After --force-new-cluster the copy may have another cluster id. It then comes second: only its files can show that
+  // it belongs here.
   return isLater && copy.identity.clusterId === saved.identity.clusterId ? [copy, saved] : [saved, copy];
 }
 
@@ -75,7 +79,7 @@ async function* candidates(
     const [newest] = snapshotsAmong((await fs.listDirectory(directory)) ?? []);
     for await (const found of assemblies(fs, directory, named, { stopsAtDamage: true })) {
       yield found;
-      // An older snapshot leads no further, and its assembly holds a long log in memory.
+      // Stop here: an older snapshot reaches no later entry, and would load a long log into memory.
       if (found.state.snapshot === newest) return;
     }
   } catch (error) {
@@ -84,7 +88,7 @@ async function* candidates(
   }
 }
 
-/** Rejects unless the snapshot and its keys can be loaded. */
+/** Resolves to the snapshot's position. Rejects unless the snapshot and its keys can be loaded. */
 async function checkedSnapshotEnd(
   fs: FileSystem,
   directory: string,

@@ -1,6 +1,6 @@
 /**
  * Decides what becomes of the files that a state file does not name. A crash leaves such files, and the named ones cover them. An older
- * copy of the state file, or a mistake of an operator, leaves files that may be the last copy of their data (P15).
+ * copy of the state file, or a mistake of an operator, leaves files that may be the last copy of their data (rule P15).
  */
 import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import type { LogIndex } from "../../raft/entry.ts";
@@ -24,16 +24,19 @@ import { firstRecordOf } from "../text-record.ts";
 import { readNamed, type RecoveredLog } from "./log-recovery.ts";
 import { removeFile } from "../fs/removal.ts";
 
-/** The first line of a snapshot lists the members. */
+/** Large enough for a snapshot's first line, which lists all members. */
 const HEADER_BYTES = 16 * 1024;
 
 export interface LeftOvers {
   readonly names: readonly string[];
-  /** Whether the named files have all their acknowledged data. Otherwise a start sets them aside. */
+  /** Whether the files in use have all acknowledged data of the leftovers. Otherwise the leftovers are set aside. */
   readonly areCovered: boolean;
-  /** Those with values from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
+  /**
+   * Garbage-collected segments. The checkpoint covers them only if it has lost no value, which takes too long to verify
+   * at startup.
+   */
   readonly collected?: readonly string[];
-  /** The log files and checkpoints from before the named ones. A member holds such files (retention/retention-rule.ts). */
+  /** Log files and checkpoints older than those in use. They may be held files (retention/retention-rule.ts). */
   readonly replaced?: readonly string[];
 }
 
@@ -48,7 +51,10 @@ export async function unnamedFiles(
   return ((await fs.listDirectory(directory)) ?? []).filter((name) => isServerData(name) && !named.has(name));
 }
 
-/** Rejects with RaftKvError: "corruption" if the files show that `state` is an older copy, and "failedPrecondition" for a foreign one. */
+/**
+ * Classifies the files that `state` does not name. Rejects with RaftKvError: "corruption" if the files show that
+ * `state` is an older copy, and "failedPrecondition" for a foreign one.
+ */
 export async function findLeftOvers(
   fs: FileSystem,
   files: ServerFiles,
@@ -57,10 +63,10 @@ export async function findLeftOvers(
 ): Promise<LeftOvers> {
   const names = await unnamedFiles(fs, files, state);
   if (await isSettingAside(fs, files, state)) return { names, areCovered: false };
-  // The segments that were begun after the checkpoint have values of lost entries.
+  // If the log has lost its end, segments begun after the checkpoint may have the values of the lost entries.
   let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
-    // The files before the log can be gigabytes, and no start depends on them.
+    // Only the header of an old log file is read: such files can total gigabytes, and startup does not need them.
     const isOld = name <= logFileName(base.index);
     const reading = isOfThisCluster(fs, `${files.directory}/${name}`, state);
     if ((await (isOld ? reading.catch(nullIfUnreadable) : reading)) !== true) areCovered = false;
@@ -80,7 +86,10 @@ export async function findLeftOvers(
   return { names, areCovered: areCovered || names.length === 0, collected, replaced };
 }
 
-/** For a checkpoint with a damaged segment: the log files that it has replaced may have the last copies of its values. */
+/**
+ * Adds the replaced log files to those that are set aside. If a segment is damaged, they may have the last copies of
+ * its values.
+ */
 export function keepingReplacedLog(leftOvers: LeftOvers): LeftOvers {
   const { collected = [], replaced = [] } = leftOvers;
   return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
@@ -130,7 +139,10 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
   );
 }
 
-/** Entries leave the end of the log only when a later leader replaces them. So those that a crash leaves have a term before currentTerm. */
+/**
+ * Rejects if an unlisted log file continues the log in the current term, which shows that the state file is outdated.
+ * Entries left by an interrupted truncation always have an earlier term.
+ */
 async function refuseLaterLog(
   fs: FileSystem,
   { stateFile, directory }: ServerFiles,

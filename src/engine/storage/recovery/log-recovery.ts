@@ -1,4 +1,4 @@
-/** Reads the log files that a state file names, and finds out whether the log has lost its end (P3, P17). Changes nothing. */
+/** Reads the log files that a state file names, and finds out whether the log has lost its end (rules P3, P17). Changes nothing. */
 import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { endsAbstention } from "../../raft/hard-state.ts";
@@ -18,7 +18,7 @@ import type { ServerState } from "../state-file.ts";
 /** Damage that begins after the last readable entry of a log. */
 export interface LostEnd {
   readonly path: string;
-  /** Names the file, and the entries that are missing. */
+  /** A message that names the file and the missing entries. */
   readonly what: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
   readonly acknowledged: SnapshotPosition | null;
@@ -27,7 +27,7 @@ export interface LostEnd {
 }
 
 export interface RecoveredLog extends LogContent {
-  /** Those that the reader has asked for. */
+  /** The entries that the caller's filter has selected. */
   readonly entries: readonly Entry[];
   readonly terms: TermRuns;
   /** The last readable entry. */
@@ -37,7 +37,7 @@ export interface RecoveredLog extends LogContent {
 
 /** What is readable of the last log file. */
 interface LastFile {
-  /** null: not even its header. */
+  /** The readable part; null if even the header is damaged. */
   readonly content: LogFileContent | null;
   readonly damage: RaftKvError | null;
   /** Whether there is a readable entry after the damage or the torn write. */
@@ -53,7 +53,10 @@ export type EntryFilter = (entry: Entry) => boolean;
 
 export const ALL_ENTRIES: EntryFilter = () => true;
 
-/** Rejects with RaftKvError: "corruption" for damage other than a lost end, and "failedPrecondition" for a foreign file. */
+/**
+ * Reads and verifies all log files. Rejects with RaftKvError: "corruption" for damage other than a lost end, and
+ * "failedPrecondition" for a foreign file.
+ */
 export async function readLog(
   fs: FileSystem,
   { directory, stateFile }: ServerFiles,
@@ -61,7 +64,7 @@ export async function readLog(
   snapshot: SnapshotPosition,
   keeps: EntryFilter,
 ): Promise<RecoveredLog> {
-  // The mark is read first, because `raftkv inspect` reads the files of running members.
+  // Read the end mark before the log, which may grow meanwhile: `raftkv inspect` also reads running members.
   const synced = await readSyncedEnd(fs, directory, state);
   const name = state.log.at(-1);
   const path = name === undefined ? stateFile : `${directory}/${name}`;
@@ -84,7 +87,7 @@ export async function readLog(
   const lack = isShort
     ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
     : "";
-  // A release without the mark may have written the entries after it.
+  // A mark before the log's end is not trusted: a release without end marks may have appended since.
   const acknowledged = synced?.isExact === true && !endsBefore(synced, log.last) ? synced : null;
   const lostEnd: LostEnd = {
     path: refusedFile(error) ?? path,
@@ -95,7 +98,10 @@ export async function readLog(
   return { ...log, lostEnd };
 }
 
-/** If the mark is missing or outdated, as after an earlier release has run, the commit hint shows how long the log was at least. */
+/**
+ * Resolves to how far the log was synced. Uses the commit hint as a lower bound if the end mark is missing or outdated,
+ * as after a downgrade.
+ */
 export async function readSyncedEnd(
   fs: FileSystem,
   directory: string,
@@ -128,7 +134,7 @@ async function readLastFile(
   }
 }
 
-/** Throws RaftKvError "corruption" unless the files follow each other. */
+/** Joins the log files into one log. Throws RaftKvError "corruption" unless they are contiguous. */
 function joined(
   directory: string,
   { hardState, log: names }: ServerState,
@@ -160,7 +166,10 @@ function joined(
   return { base: terms.base, last, terms, entries, logFiles, end, tornBytes, paddingBytes };
 }
 
-/** Returns the error for a log that ends before the snapshot. Throws it for one that lacks the snapshot's last entry otherwise. */
+/**
+ * Checks that the log has the snapshot's last entry. Returns an error if the log ends earlier, and throws it for any
+ * other mismatch.
+ */
 function lackOfSnapshotEntry(
   path: string,
   { terms, last, end }: Omit<RecoveredLog, "lostEnd">,

@@ -9,7 +9,7 @@ const SLICE_BYTES = 1024 * 1024;
 
 /**
  * Reads the entries that the core needs in memory at a start: those after `commitIndex`, and at least the last one and the last
- * `windowBytes`. `found` has the entries with a configuration. Rejects with RaftKvError.
+ * `windowBytes`. `found.entries` has only the membership changes. Rejects with RaftKvError.
  */
 export async function loadWindow(
   log: DiskLog,
@@ -24,7 +24,7 @@ export async function loadWindow(
   const entries: Entry[] = [];
   for (let from = start; from <= last.index; from = start + entries.length) {
     const read = await log.read(from, { through: last.index, maxEntries: Infinity, maxBytes: SLICE_BYTES });
-    // The entry has just passed its check, so this is no proof of damage.
+    // The entry was verified a moment ago, so report an I/O error, not damage.
     if (read === null)
       throw new RaftKvError("io", `${directory}: entry ${from} of the log can no longer be read`);
     for (const entry of read.entries) entries.push(entry);

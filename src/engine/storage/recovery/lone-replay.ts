@@ -1,4 +1,4 @@
-/** Applies the log of a stopped server, which can ask no other member for a copy of a damaged value (B5). */
+/** Applies the log of a stopped server, which can ask no other member for a copy of a damaged value (rule B5). */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { DamagedValue } from "../../kv/damaged-values.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
@@ -6,7 +6,7 @@ import type { Entry } from "../../raft/entry.ts";
 import type { SpareCopies } from "../rebuild/spare-copies.ts";
 
 /**
- * Applies the next entry. It has the effect that it has at a running member (G11), except that it never waits: a transaction that compares
+ * Applies the next entry. It has the effect that it has at a running member, except that it never waits: a transaction that compares
  * a lost value for order is left out. Resolves to a line that says so, or else to null. Rejects with DamagedValue if a file that may
  * have the value cannot be read.
  */

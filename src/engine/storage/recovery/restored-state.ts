@@ -13,7 +13,7 @@ import type { Beginning } from "../server-storage.ts";
 import type { Identity } from "../identity.ts";
 import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 
-/** Revisions are exact up to 2^53. The other half is left for writes. */
+/** Revisions are exact up to 2^53. Bumping may use half of that range, which leaves the rest for writes. */
 export const MAX_BUMPED_REVISION = 2 ** 52;
 
 export const UNBUMPED_RISK =
@@ -31,9 +31,9 @@ export function restoredBeginning(
   }: Pick<Identity, "clusterId" | "members" | "longIds" | "firstVersion">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
-  // The backup of a standby restores an ordinary cluster.
+  // Drop a standby's staged data, because its backup is restored as an ordinary cluster.
   state.store.staged.clear();
-  // An earlier program would answer with small ids, and could not read stamps or limits.
+  // Choose a cluster version that excludes releases which cannot handle the state's long ids, stamps or limits.
   const { limits } = state.clusterInfo;
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
   const version = Math.max(
@@ -49,7 +49,10 @@ export function restoredBeginning(
   };
 }
 
-/** Revisions of passwords repeat after a restore, so an old token could pass for another password (B3). All members derive the same key. */
+/**
+ * Derives a token key for the new cluster, the same at all members. Password revisions repeat after a restore, so an
+ * old token could otherwise be valid for a different password.
+ */
 export function withOwnTokenKey(auth: AuthState, clusterId: string): AuthState {
   if (auth.tokenKey === null || auth.tokenKey === NO_TOKEN_KEY) return auth;
   const { revision, users, roles } = auth;

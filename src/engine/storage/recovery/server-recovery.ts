@@ -23,14 +23,14 @@ import {
 import { findLeftOvers, type LeftOvers, describeLeftOvers, keepingReplacedLog } from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
-/** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
+/** Startup verifies only this much of the newest values, so that a large store starts quickly. The scrubber checks the rest. */
 const VERIFIED_BYTES = 64 * 1024 * 1024;
 
 /** Everything that a server's files hold. */
 export interface ServerContent {
   readonly state: ServerState;
   readonly snapshot: SnapshotContent | null;
-  /** Open: the caller must close them. */
+  /** The checkpoint's open segments, which the caller must close. */
   readonly segments: readonly OpenSegment[];
   readonly log: RecoveredLog;
   readonly leftOvers: LeftOvers;
@@ -74,7 +74,10 @@ export async function withSegments(
   return { ...content, segments, leftOvers, repairs };
 }
 
-/** Rejects as `readServer`, except for a log that has lost its end. `revise` may name other files than the state file does. */
+/**
+ * Reads all files but the segments. Rejects like `readServer`, but accepts a log that has lost its end. `revise` may
+ * select other files than the state file names.
+ */
 export async function readWithoutSegments(
   fs: FileSystem,
   files: ServerFiles,
@@ -100,7 +103,7 @@ export async function readWithoutSegments(
   return { state, snapshot, log, leftOvers, repairs };
 }
 
-/** Returns the members as the files have them last. */
+/** Returns the latest membership: from the log, or else the snapshot, or else the identity. */
 export function latestConfiguration({
   identity,
   snapshot,

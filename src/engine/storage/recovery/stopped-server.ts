@@ -37,18 +37,18 @@ export interface StoppedServer {
   readonly identity: Identity;
   readonly hardState: HardState;
   readonly snapshot: SnapshotContent | null;
-  /** Open: the caller must close them. */
+  /** The checkpoint's open segments, which the caller must close. */
   readonly segments: readonly OpenSegment[];
-  /** Those after the snapshot. */
+  /** The log entries after the snapshot. */
   readonly entries: readonly Entry[];
   /** The end of the log. */
   readonly last: SnapshotPosition;
   /** Describes the entries that the log has lost after `last`; null if it has lost none. */
   readonly lostEnd: string | null;
-  /** See SurvivingFiles. */
+  /** Why the state file was not used; null if it was. */
   readonly stateDamage: string | null;
   readonly leftOvers: LeftOvers;
-  /** All that the server knows, the latest first. */
+  /** Every membership in the server's files, latest first. */
   readonly configurations: readonly Configuration[];
 }
 
@@ -87,7 +87,7 @@ export async function readStoppedServer(
   };
 }
 
-/** A damaged segment counts as one damaged value. */
+/** Returns the facts by which survivors are ranked. A damaged segment counts as one damaged value. */
 export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedServer): RankedFiles {
   const damagedValues = segments.filter(({ segment }) => segment.damage !== null).length;
   return { last, damagedValues, mayVote: lostEnd === null && hardState.abstainsUntil === null };
@@ -95,7 +95,7 @@ export function rankOfStopped({ last, segments, lostEnd, hardState }: StoppedSer
 
 export interface AppliedLog {
   readonly state: KvState;
-  /** See `applyAlone`. */
+  /** One message for each transaction that was skipped because it needed a lost value. */
   readonly leftOut: readonly string[];
 }
 
@@ -121,7 +121,8 @@ export async function applyWholeLog(
     if (unsupported !== null) throw unsupported;
     if (state.store.segments.needsStorage) await spill(state.store.segments);
   }
-  // A server may apply and save a change of the users before its own log has it. A damaged file only repeats the log.
+  // The users file may be ahead of this server's log, so the later revision wins. If the file is damaged, the log's
+  // users are used.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
   const applied: KvState = {

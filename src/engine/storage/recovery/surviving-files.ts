@@ -26,7 +26,10 @@ export interface SurvivingFiles extends ServerContent {
   readonly stateDamage: string | null;
 }
 
-/** Rejects as `readServer` with the state file, if nothing else fits the files either. Accepts a lost end of the log. */
+/**
+ * Reads the most complete set of files, and accepts a log that has lost its end. If no set is consistent, rejects like
+ * `readServer`.
+ */
 export async function readSurvivingFiles(
   fs: FileSystem,
   files: ServerFiles,
@@ -101,7 +104,7 @@ async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Conten
   };
 }
 
-/** Unlike an assembly, this accepts a damaged end of the log, and short files of values. */
+/** Reads the files that the state file's copy names. Unlike `readAssembled`, accepts a damaged log end and short values files. */
 async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
   const stateFile = `${files.directory}/${STATE_COPY}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
@@ -118,12 +121,15 @@ async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content |
   return content && { ...content, leftOvers: { ...content.leftOvers, areCovered: false } };
 }
 
-/** An interrupted force leaves a checkpoint at the next index, which does not count. */
+/**
+ * Returns whether an unlisted snapshot is ahead of the log. Ignores one at the next index, which an interrupted
+ * --force-new-cluster leaves.
+ */
 export function missesSnapshot(content: Content): boolean {
   return content.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > endOf(content).index + 1);
 }
 
-/** A log that has lost its end may end before its snapshot. */
+/** Returns the later of the log's end and the snapshot, because a damaged log may end before its snapshot. */
 function endOf({ snapshot, log }: Content): SnapshotPosition {
   const base = snapshot?.info.position ?? ORIGIN;
   return endsBefore(log.last, base) ? base : log.last;

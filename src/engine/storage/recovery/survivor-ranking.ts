@@ -1,8 +1,8 @@
-/** The order of the members with which a cluster can go on after it has lost its majority. Pure. */
+/** Ranks the surviving members of a cluster that has lost its majority, to choose the one to continue from. */
 
 export interface LogEnd {
   readonly index: number;
-  /** undefined: the member runs a release before 0.5, which does not report it. */
+  /** The last entry's term; undefined for releases before 0.5, which do not report it. */
   readonly term: number | undefined;
 }
 

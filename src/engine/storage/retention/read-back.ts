@@ -7,11 +7,14 @@ import { openPart, PIECE_BYTES } from "../values/segment-reading.ts";
 
 const NOTHING: FileSum = { size: 0, checksum: 0 };
 
-/** Checks each byte of the segments once. Until then, the old log files of a single member have the only other copy of its values (P15). */
+/**
+ * Verifies each segment byte once after it was written. Until then, a single member's old log files have the only other
+ * copy of its values.
+ */
 export class ReadBack {
   readonly #fs: FileSystem;
   readonly #onError: (path: string, error: unknown) => boolean;
-  /** The part of each file that was read, by its path. Segments only grow. */
+  /** The verified prefix of each file, by path. It stays valid because segments are append-only. */
   #read = new Map<string, FileSum>();
 
   /** `onError` returns whether it has marked the file as damaged. */
@@ -20,7 +23,7 @@ export class ReadBack {
     this.#onError = onError;
   }
 
-  /** Checks the next piece. Resolves to whether each of the files is read or marked as damaged. Rejects as FileSystem. */
+  /** Checks the next chunk. Resolves to whether each of the files is read or marked as damaged. Rejects as FileSystem. */
   async step(files: readonly StreamedFile[]): Promise<boolean> {
     const next = files.find(({ path, sum }) => this.#partOf(path).size < sum.size);
     if (next === undefined) {

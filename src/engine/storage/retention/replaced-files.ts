@@ -14,7 +14,7 @@ import { outcomeOf } from "../read-outcome.ts";
 import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
 import { bytesOf, type ReplacedFile } from "./retention-rule.ts";
 
-/** Knows the holders. */
+/** Decides which replaced files are still needed, for example by followers or archives. */
 export interface RetentionPolicy {
   nowMs(): number;
   /** Returns the files that may be deleted now. */
@@ -26,7 +26,10 @@ const KEEP_NOTHING: RetentionPolicy = { nowMs: () => 0, toDelete: (files) => fil
 interface OldLogFile extends ReplacedFile {
   readonly name: string;
   readonly firstIndex: LogIndex;
-  /** Set by the first read, because most files are never read. null: the file is damaged, or of another cluster. */
+  /**
+   * The file's index, built lazily because most files are never read. Resolves to null if it is damaged or from another
+   * cluster.
+   */
   scanned?: Promise<LogFile | null> | undefined;
 }
 
@@ -37,7 +40,7 @@ export class ReplacedFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #owner: LogOwner;
-  /** The oldest first. */
+  /** The held files, oldest first. */
   #files: readonly (ReplacedFile | OldLogFile)[] = [];
   #sweeping = Promise.resolve();
 
@@ -84,12 +87,12 @@ export class ReplacedFiles {
     await this.#add(
       filled.map(({ name, terms, end }) => this.#oldLogFile(name, terms.lastIndex, end, nowMs)),
     );
-    // The next log file gets the name of an empty one.
+    // Delete empty log files at once, because the next log file reuses the name.
     for (const { name, offsets } of logFiles)
       if (offsets.length === 0) await removeFile(this.#fs, this.#pathOf(name), "covered");
   }
 
-  /** Takes over another file, whose name is never used again. Rejects as FileSystem. */
+  /** Takes over a replaced segment or checkpoint file, whose name is never reused. Rejects with file system errors. */
   add(kind: "segment" | "checkpoint", path: string, bytes: number): Promise<void> {
     return this.#add([{ kind, path, bytes, sinceMs: this.policy.nowMs(), lastIndex: 0 }]);
   }
@@ -125,7 +128,10 @@ export class ReplacedFiles {
     await this.#sweeping;
   }
 
-  /** The log waits for this, so it deletes only among the new files. */
+  /**
+   * Adds files, and deletes those of them that nothing holds. Older files are left to `sweep`, because log writes wait
+   * for this call.
+   */
   async #add(added: readonly ReplacedFile[]): Promise<void> {
     this.#files = [...this.#files, ...added];
     for (const { path } of this.#takeUnheld(added)) await removeFile(this.#fs, path, "covered");

@@ -11,22 +11,22 @@ export interface ReplacedFile {
   readonly kind: "log" | "segment" | "checkpoint";
   readonly path: string;
   readonly bytes: number;
-  /** When it was replaced. -Infinity: before this process began. */
+  /** When the file was replaced; -Infinity if that was before this process started. */
   readonly sinceMs: number;
-  /** A log file has no entry after this one. 0 for other files. */
+  /** The last entry of a log file; 0 for other files. */
   readonly lastIndex: LogIndex;
 }
 
-/** What one holder needs. */
+/** The replaced files that one consumer, such as a follower or an archive, still needs. */
 export interface Hold {
-  /** Names the holder. null: it may not exist, as a copy may not, so the loss of its files is no event. */
+  /** The holder's name. null for a presumed holder, such as a copy tool, whose loss of files is not reported. */
   readonly holder: string | null;
   readonly kinds: readonly ReplacedFile["kind"][];
-  /** It needs only files that have this entry or a later one, or that were replaced after this time. */
+  /** Selects the needed files: those with entries from `fromIndex` on, or those replaced after `afterMs`. */
   readonly needs: { readonly fromIndex: LogIndex } | { readonly afterMs: number };
-  /** Its own limit, besides the budget. */
+  /** The limit for this hold, which applies in addition to the shared budget. */
   readonly maxBytes: number;
-  /** Which files it keeps if they do not all fit. */
+  /** Which files the hold keeps if they do not all fit. */
   readonly ifTooLarge: "none" | "oldest" | "newest";
 }
 
@@ -36,7 +36,7 @@ export interface Retention {
   readonly dropped: readonly Hold[];
 }
 
-/** `files` has the oldest first. */
+/** Decides which replaced files to delete. `files` must be ordered oldest first. */
 export function applyRetentionRule(
   files: readonly ReplacedFile[],
   holds: readonly Hold[],

@@ -33,7 +33,7 @@ interface SegmentSource {
   /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
   readonly closesKeys: boolean;
   keys(info: SegmentInfo, at: number): Promise<FilePart>;
-  /** The source checks the values, or leaves that to later reads. */
+  /** Opens a segment's values. The source may verify them now, or leave that to later reads. */
   values(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
 }
 

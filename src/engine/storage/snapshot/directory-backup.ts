@@ -17,14 +17,17 @@ export interface DirectoryBackup extends AsyncDisposable {
   readonly clusterId: string;
   readonly position: SnapshotPosition;
   readonly keys: number;
-  /** See StoppedServer. */
+  /** A description of the log's lost end; null if nothing is lost. */
   readonly lostEnd: string | null;
   readonly stateDamage: string | null;
   /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
   chunks(): AsyncGenerator<Uint8Array>;
 }
 
-/** Rejects as readStoppedServer, and with RaftKvError "failedPrecondition" if the server runs or has no entry. */
+/**
+ * Opens a stopped server's files for a backup. Rejects like readStoppedServer, and with RaftKvError
+ * "failedPrecondition" if the server runs or has no entry.
+ */
 export async function openDirectoryBackup(
   fs: FileSystem,
   stateDir: string,
@@ -36,7 +39,7 @@ export async function openDirectoryBackup(
   return orClose({ close }, async () => {
     if (server.last.index === 0) throw unusable(server.files.stateFile, `server ${id} has no data yet`);
     const { state } = await applyWholeLog(fs, server);
-    // Only a forced cluster can go on with a lost value.
+    // A backup must be complete. Only --force-new-cluster accepts a lost value.
     const [lost] = state.store.segments.damaged.missing.values();
     if (lost !== undefined) throw lost;
     return {
@@ -51,7 +54,7 @@ export async function openDirectoryBackup(
   });
 }
 
-/** A copy of the directory may lack the file of the lock, or be read-only. No server runs in such a directory. */
+/** Takes the server's lock, unless the lock file is missing or read-only, as in a copy. No server runs in such a directory. */
 async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<Lock> {
   const files = serverFiles(stateDir, id);
   const none: Lock = { release: async () => {} };
@@ -65,7 +68,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
   const header = encodeSnapshotHeader({
     clusterId,
     position: server.last,
-    // A restore replaces the members.
+    // The fallback membership is arbitrary, because a restore replaces it.
     configuration: server.configurations[0] ?? [{ id, address: "", voter: true }],
     version: state.clusterInfo.version,
   });
@@ -87,7 +90,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
   }
 }
 
-/** The segments of the checkpoint are in files. Those that the log has added are in memory, like the log itself. */
+/** Yields a segment's keys or values: from its file if the checkpoint has it, or from memory if the log's replay created it. */
 async function* piecesOf(
   fs: FileSystem,
   { files, segments }: StoppedServer,

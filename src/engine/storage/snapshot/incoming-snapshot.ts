@@ -29,15 +29,15 @@ interface Expected extends StreamedFile {
  */
 export class IncomingSnapshotFile implements IncomingSnapshot {
   readonly info: SnapshotInfo;
-  /** Of the segments, in the order of the checkpoint. */
+  /** The local file numbers of the segments, in checkpoint order. */
   readonly numbers: number[] = [];
   readonly release: () => Promise<void>;
   readonly #to: Destination;
   readonly #file: DraftFile;
   readonly #end = new SnapshotEnd();
-  /** null until the first file is complete. */
+  /** The parsed snapshot file; null until it has been received completely. */
   #content: SnapshotContent | null = null;
-  /** The last one first. */
+  /** The files still to be received, as a stack with the next one at the end. */
   readonly #expected: Expected[] = [];
   #current: { readonly file: DraftFile; readonly check: SumCheck } | null = null;
   #loaded: readonly OpenSegment[] = [];
@@ -62,7 +62,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
     return defined(this.#content, "the snapshot is finished");
   }
 
-  /** Whether the finished snapshot has a cluster version above the first. */
+  /** The cluster version of the finished snapshot. */
   get version(): number {
     return this.content.state.clusterInfo.version;
   }

@@ -34,7 +34,7 @@ export interface SnapshotHeader {
   readonly position: SnapshotPosition;
   /** The members at that position. */
   readonly configuration: Configuration;
-  /** For writing: the cluster version of the state. Absent: the first. */
+  /** The state's cluster version, used only when writing. Default: the first version. */
   readonly version?: number;
 }
 
@@ -66,7 +66,7 @@ const MAX_LINE_BYTES = 64 * 1024 * 1024;
 const CHUNK_BYTES = 256 * 1024;
 const NEWLINE = 0x0a;
 const END = '{"end":';
-/** After the checksum and a space. */
+/** The offset of `END` in the last line, after the checksum and a space. */
 const END_AT = 9;
 
 export function encodeSnapshotHeader({
@@ -112,7 +112,10 @@ export async function* chunksOf(fs: FileSystem, path: string): AsyncGenerator<Ui
   }
 }
 
-/** As readSnapshotFile, for a snapshot that comes from elsewhere. `path` is for messages only. Rejects as `chunks`, too. */
+/**
+ * Reads and checks a snapshot from a stream. `path` is for messages only. Rejects like `readSnapshotFile`, or with the
+ * stream's error.
+ */
 export async function loadSnapshot(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
@@ -146,7 +149,7 @@ export async function loadSnapshot(
   return { clusterId, info, configuration, state, segmentList, file };
 }
 
-/** Finds where a snapshot file ends, in bytes that go on with something else. */
+/** Finds the end of the snapshot file in a stream that continues with segments. */
 export class SnapshotEnd {
   /** The beginning of the current line. */
   #start = "";
@@ -208,7 +211,7 @@ export async function* decodeSnapshot(
   if (!isComplete) throw corrupted(path, null, "the file is empty or cut short");
 }
 
-/** Checks everything, because a snapshot can come from any client that knows the protocol. */
+/** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = jsonOrNull(json);
   const format = formatShape().safeParse(value).data?.format ?? FORMAT;

@@ -1,6 +1,6 @@
 /**
- * A snapshot as one sequence of bytes, for a follower or a backup: its file (snapshot-file.ts), and then the keys and the values
- * of each segment that it names, as far as it names them.
+ * Streams a snapshot to a follower or a backup: the snapshot file (snapshot-file.ts), then the keys and values of each
+ * segment, up to the sizes that the snapshot records.
  */
 import { defined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
@@ -58,7 +58,10 @@ export class SnapshotStream implements SnapshotSource {
   #open: { readonly number: number; readonly part: FilePart; readonly check: SumCheck } | null = null;
   #lastRead: Promise<unknown> = Promise.resolve();
 
-  /** `first` is the first of `files`, open: a newer snapshot may replace it. The others stay until `release`. */
+  /**
+   * `first` is the snapshot file, already open because a newer snapshot may replace it. The other `files` are held
+   * until `release`.
+   */
   constructor(
     fs: FileSystem,
     info: SnapshotInfo,

@@ -10,7 +10,7 @@ import { encodeEnd, encodeSnapshotHeader, encodeSection, type SnapshotHeader } f
 export class SnapshotFileWriter {
   readonly #file: DraftFile;
   #sections = 0;
-  /** Of every byte so far. */
+  /** The CRC-32 of all bytes written so far. */
   #checksum = 0;
   #sum: FileSum | null = null;
 
@@ -34,7 +34,7 @@ export class SnapshotFileWriter {
     return this.#file.path;
   }
 
-  /** Of the finished file. */
+  /** The size and checksum of the finished file. */
   get sum(): FileSum {
     return defined(this.#sum, "the snapshot is finished");
   }

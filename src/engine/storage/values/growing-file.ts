@@ -3,7 +3,7 @@ import { VanishedFileError, type Appended, type AppendFile } from "../fs/file-sy
 /** A file of a segment that is open for appending. Its syncs run beside the appends, one after the other. */
 export class GrowingFile {
   readonly #file: AppendFile;
-  /** Stays rejected after a failure, because the kernel reports a lost write only once (P5). */
+  /** The latest sync. It stays rejected after a failure, because the kernel reports a lost write only once. */
   #lastSync: Promise<void> = Promise.resolve();
   #sizeAtLastSync = 0;
   #isClosed = false;
@@ -16,7 +16,7 @@ export class GrowingFile {
     return this.#file.size;
   }
 
-  /** How much a write-back would write. */
+  /** The bytes appended since the last sync began. */
   get dirtyBytes(): number {
     return this.#isClosed ? 0 : this.size - this.#sizeAtLastSync;
   }
@@ -25,12 +25,12 @@ export class GrowingFile {
     return this.#file.append(data);
   }
 
-  /** As AppendFile.sync. Also rejects if an earlier sync or write-back has failed. */
+  /** Makes the appended data durable. Also rejects if an earlier sync or write-back has failed. */
   sync(): Promise<void> {
     return this.#afterLastSync(() => this.#file.sync());
   }
 
-  /** Leaves less for the next `sync` to write. A file without a name is no failure yet: its segment may be repaired before then. */
+  /** Flushes early, to shorten the next `sync`. Tolerates a deleted file, because its segment may be repaired before then. */
   writeBack(): Promise<void> {
     return this.#afterLastSync(() => this.#file.sync().catch(ignoreVanished));
   }

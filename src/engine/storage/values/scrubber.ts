@@ -2,11 +2,11 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { openPart, PIECE_BYTES, SumCheck } from "./segment-reading.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 
-/** Reads the files of all segments a piece at a time, to find damage in data that no client reads. */
+/** Reads the files of all segments a chunk at a time, to find damage in data that no client reads. */
 export class Scrubber {
   readonly #fs: FileSystem;
   readonly #onError: (path: string, error: unknown) => boolean;
-  /** What is left of this pass, the next file last. */
+  /** The files left in this pass, as a stack with the next one at the end. */
   #files: StreamedFile[] = [];
   #check: SumCheck | null = null;
 
@@ -17,7 +17,7 @@ export class Scrubber {
   }
 
   /**
-   * Checks the next piece. `named` are the files of the checkpoint in use, which the caller holds meanwhile. Resolves to whether
+   * Checks the next chunk. `named` are the files of the checkpoint in use, which the caller holds meanwhile. Resolves to whether
    * the pass is over. Rejects as FileSystem.
    */
   async step(named: readonly StreamedFile[]): Promise<boolean> {

@@ -10,7 +10,7 @@ import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted, missing } from "../refusal.ts";
 import { UnreadableError } from "../../kv/damaged-values.ts";
 
-/** The keys of one such piece take a few milliseconds to load. */
+/** Keys files are loaded in chunks of this size, which take a few milliseconds each. */
 const KEYS_BYTES = 128 * 1024;
 export const PIECE_BYTES = 1024 * 1024;
 
@@ -35,7 +35,7 @@ export async function openPart(
   throw corrupted(path, file.size, `the file is cut short: the checkpoint names ${size} bytes`);
 }
 
-/** Checks the bytes of a file as they come. */
+/** Verifies a file's size and checksum incrementally. */
 export class SumCheck {
   readonly #path: string;
   readonly #sum: FileSum;
@@ -55,7 +55,7 @@ export class SumCheck {
     return this.#sum.size - this.#size;
   }
 
-  /** Throws RaftKvError "corruption" with the last bytes if any were wrong, and if there are none although some are missing. */
+  /** Adds the next chunk. Throws RaftKvError "corruption" if the file ends early, or if the final checksum is wrong. */
   add(bytes: Uint8Array): void {
     if (bytes.length === 0 && this.missingBytes > 0)
       throw corrupted(this.#path, null, "the file is cut short");
@@ -67,7 +67,7 @@ export class SumCheck {
   }
 }
 
-/** Yields the bytes of a part. Throws as SumCheck. */
+/** Yields a file part in chunks. Throws RaftKvError "corruption" if it does not match `sum`. */
 export async function* checkedPieces(
   { path, file, start }: FilePart,
   sum: FileSum,
@@ -80,7 +80,7 @@ export async function* checkedPieces(
   }
 }
 
-/** Rejects as SumCheck. */
+/** Reads a file part, and rejects with RaftKvError "corruption" if it does not match `sum`. */
 export async function verifyPart(part: FilePart, sum: FileSum): Promise<void> {
   for await (const _ of checkedPieces(part, sum, PIECE_BYTES));
 }
@@ -101,11 +101,14 @@ export async function loadSegment(
   return loadedSegment(loader, rest.length, keys);
 }
 
-/** Reads for a process that has nothing else to do: without pauses, and into one buffer, which spares it page faults and collections. */
+/**
+ * Reads segments synchronously, for a process that is not serving yet. Reuses one buffer, to avoid page faults and
+ * garbage collection.
+ */
 export class BlockingReader {
   #buffer = Buffer.allocUnsafe(KEYS_BYTES);
 
-  /** As `loadSegment`. */
+  /** Loads a segment's keys: the synchronous form of `loadSegment`. */
   load(loader: SegmentLoader, keys: FilePart, sum: FileSum): ValueSegment {
     let restBytes = 0;
     for (const check = new SumCheck(keys.path, sum); check.missingBytes > 0;) {
@@ -121,7 +124,7 @@ export class BlockingReader {
     return loadedSegment(loader, restBytes, keys);
   }
 
-  /** As `verifyPart`. */
+  /** Verifies a checksum: the synchronous form of `verifyPart`. */
   verify(part: FilePart, sum: FileSum): void {
     for (const check = new SumCheck(part.path, sum); check.missingBytes > 0;) this.#read(part, check, 0);
   }
@@ -136,7 +139,7 @@ export class BlockingReader {
   }
 }
 
-/** Returns the size of the whole records in `bytes`. */
+/** Loads the complete records in `bytes`. Returns how many bytes they take. */
 function addRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): number {
   const used = loader.add(bytes);
   if (used === null) throw misfit(keys);

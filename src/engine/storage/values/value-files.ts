@@ -3,7 +3,7 @@
  * durable before a checkpoint has synced it. The log has the same data until then.
  *
  * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
- * They are set aside instead if they were collected without a copy of each value (P15).
+ * They are set aside instead if they were collected without a copy of each value (rule P15).
  */
 import { assert } from "../../../base/assert.ts";
 import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
@@ -34,7 +34,10 @@ export interface OpenSegment {
 interface Filed {
   readonly number: number;
   values: FilePart | null;
-  /** Open until the segment is sealed and synced: a sync reports only errors of writes through the same descriptor for certain. */
+  /**
+   * The files stay open until the segment is sealed and synced, because fsync reliably reports write errors only on the
+   * same descriptor.
+   */
   readonly appenders: Partial<Record<SegmentPart, GrowingFile>>;
   readonly syncedBytes: Record<SegmentPart, number>;
 }
@@ -50,16 +53,16 @@ export class ValueFiles {
   readonly #unreplaced = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
   readonly #damaged = new Set<number>();
-  /** The sizes of closed segments whose files are still there. */
+  /** The sizes of closed segments whose files are not deleted yet, by segment number. */
   readonly #closedBytes = new Map<number, Record<SegmentPart, number>>();
   #named: readonly number[];
   readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
   #hasNewNames = false;
-  /** Never rejects. */
+  /** The tail of the queue that serializes file operations. It never rejects. */
   #lastStep: Promise<unknown> = Promise.resolve();
 
-  /** `named` are all that the directory has. `setAside` is null for a store that collects nothing. */
+  /** `named` must list every segment in the directory. `setAside` is null for a store that never garbage-collects segments. */
   constructor(
     fs: FileSystem,
     directory: string,
@@ -90,7 +93,7 @@ export class ValueFiles {
     }
   }
 
-  /** Returns whether `error` means that a file of a segment is damaged. The segment is then collected, unless it has been already. */
+  /** Marks the file's segment for garbage collection if `error` means damage. Returns whether it does. */
   reportDamage(path: string, error: unknown): boolean {
     if (!needsReplacement(error)) return false;
     for (const [segment, { number }] of this.#filed) {
@@ -113,7 +116,7 @@ export class ValueFiles {
     return () => (this.#holds.delete(hold) ? this.#enqueue(() => this.#sweep()) : Promise.resolve());
   }
 
-  /** Called when the state file names these segments, and no others. */
+  /** Records which segments the state file now lists. */
   named(numbers: readonly number[]): void {
     this.#named = numbers;
   }
@@ -152,7 +155,7 @@ export class ValueFiles {
 
   /** Makes the segments durable as far as they were frozen, and adds their numbers to `numbers`. Rejects as AppendFile. */
   makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
-    // The checkpoint may be given up while this waits behind a spill, which closes what nothing holds.
+    // Hold the segments: the checkpoint may be abandoned while this waits behind a spill, which closes unheld segments.
     const release = holdSegments(frozen);
     return this.#enqueue(async () => {
       for (const { segment, info } of frozen) {
@@ -170,7 +173,7 @@ export class ValueFiles {
     return this.#enqueue(() => this.#close(segments));
   }
 
-  /** Deletes nothing: the next start does that. */
+  /** Closes the files, unless `keepsValues` is set. Unused files are left for the next start to delete. */
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
       this.#onDisk.clear();
@@ -178,7 +181,7 @@ export class ValueFiles {
     });
   }
 
-  /** Whether a segment is damaged that the store or the state file still has. */
+  /** Whether any segment in the store or in the state file is damaged. */
   get hasDamage(): boolean {
     return (
       this.#filed.keys().some(({ damage }) => damage !== null) ||
@@ -214,7 +217,7 @@ export class ValueFiles {
       const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];
       if (file === undefined) continue;
       const bytes = spool.unwritten(end);
-      // What a full disk has taken of the bytes stays in the file.
+      // A full disk may accept part of the bytes, so record the file's size after a failure too.
       if (bytes.length > 0) await file.append(bytes).finally(() => spool.wrote(file.size));
     }
     return filed;
@@ -247,7 +250,7 @@ export class ValueFiles {
     if (segments.length > 0) await this.#sweep();
   }
 
-  /** Files that no store has had are of no use to a holder. */
+  /** Hands a segment's file to the retention rule, or deletes it at once if no store has ever used it. */
   #remove(number: number, part: SegmentPart): Promise<void> {
     const path = this.pathOf(number, part);
     const bytes = this.#closedBytes.get(number)?.[part];
@@ -268,7 +271,7 @@ export class ValueFiles {
   }
 }
 
-/** Resolves to whether a values file is intact. Its lost values are then remains from an earlier segment. */
+/** Resolves to whether a values file matches its checksum. If so, its lost values were already damaged in an earlier segment. */
 async function isAsWritten({ values }: ValueSegment, part: FilePart): Promise<boolean> {
   return (await outcomeOf(() => verifyPart(part, values))).kind === "intact";
 }
