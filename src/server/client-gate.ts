@@ -51,7 +51,10 @@ export class ClientGate {
     for (const { ended } of this.#closures) await ended;
   }
 
-  /** Lets the calls of clients wait for `ended`, which must resolve within seconds. After false, all are refused. Probes do not notice it. */
+  /**
+   * Delays client calls until `ended` resolves, which must take seconds at most. If it resolves to false, all are
+   * refused. Probes are unaffected.
+   */
   holdUntil(ended: Promise<boolean>): void {
     this.#hold = ended.then((mayServe) => {
       if (mayServe) this.#hold = null;
@@ -81,7 +84,7 @@ export class ClientGate {
     };
   }
 
-  /** Returns the guard of a port behind this gate. */
+  /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
   before(guard: Pick<Guard, "check">, kind: PortKind): Pick<Guard, "check"> {
     const applies = ({ ports }: Closure): boolean => ports === "all" || ports === kind;
     return {
@@ -94,7 +97,7 @@ export class ClientGate {
     };
   }
 
-  /** Returns the health that clients meet behind this gate. */
+  /** Wraps a health source, so that it reports a failure while the gate is closed. */
   health(source: HealthSource): HealthSource {
     return {
       ...source,

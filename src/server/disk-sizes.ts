@@ -1,6 +1,6 @@
 import type { System } from "./system.ts";
 
-/** Resolves to null if the file system reports no size. */
+/** Resolves to the free space on the directory's disk; null if the file system reports none. */
 export async function freeDiskBytes(system: System, directory: string): Promise<number | null> {
   return (await system.diskSize(directory))?.freeBytes ?? null;
 }

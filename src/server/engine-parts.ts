@@ -1,4 +1,4 @@
-/** What the engine of a real server runs on: the system's clock, sockets, the limits of config.ini, and the log. */
+/** Builds the engine's dependencies for a real server: clock, network, limits from config.ini, and logging. */
 import { routingWithOldLeaders } from "../api/legacy/old-leader-routing.ts";
 import { oldLeaders } from "../api/legacy/old-leader.ts";
 import type { Config } from "../base/config/config.ts";
@@ -19,14 +19,17 @@ import type { ServerProcess } from "./options.ts";
 import { GrpcLink } from "../routing/grpc-link.ts";
 import type { System } from "./system.ts";
 
-/** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
+/** The most entries in one AppendEntries: enough for one fsync of a fast disk, yet read and stored within a heartbeat. */
 const MAX_BATCH_ENTRIES = 1024;
-/** No write of a batch is acknowledged before all have arrived. At 1 Mbit/s this takes 2 s, and a client waits for 7 s. See Pipeline. */
+/**
+ * A batch is acknowledged only once it has fully arrived. This size takes 2 s at 1 Mbit/s, within a client's 7 s
+ * timeout. See Pipeline.
+ */
 const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_INFLIGHT = 8;
 /** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */
 const MAX_COMMITTED_PER_BATCH = 256;
-/** A follower that lags by more is served from the log files. */
+/** How much of the log stays in memory. A follower that lags by more is served from the log files. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
 const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
@@ -128,7 +131,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
   const { kind, ...fields } = event;
   switch (kind) {
     case "repaired":
-      // Repairs has logged it.
+      // The `Repairs` metrics have already logged this event.
       return;
     case "statesDiffer":
       return log.error(

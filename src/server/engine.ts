@@ -28,7 +28,7 @@ export interface Engine {
   readonly routing: Routing;
   /** Calls `listener` whenever the state machine has changed, after the listeners that were added before it. */
   readonly onApplied: (listener: () => void) => void;
-  /** Starts the timers. Until then the node only replays its log, and answers. Everything stops with the node. */
+  /** Starts the timers, which stop with the node. Until then the node only replays its log and answers requests. */
   readonly start: () => void;
 }
 

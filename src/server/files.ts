@@ -25,7 +25,7 @@ import type { Condition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;
-  /** The same files, without counting in the metrics of the disk. */
+  /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
   readonly identity: Identity;
   /** The latest users and roles in the state directory. */
@@ -33,7 +33,8 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
 }
 
 /**
- * `onWaiting` is called while a repair waits for other members. Rejects with RaftKvError: "failedPrecondition" or "corruption" when the
+ * Opens the files, after a repair if necessary. `onWaiting` is called while a repair waits for other members. Rejects
+ * with RaftKvError: "failedPrecondition" or "corruption" when the
  * files cannot be used, and "io" when one cannot be opened.
  */
 export async function openFiles(
@@ -102,7 +103,7 @@ async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserv
   return { fs, unmeteredFs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };
 }
 
-/** A server that cannot create the secret, because the disk is full for example, still serves. */
+/** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */
 function createSecret({ system, log, secretPath }: ServerProcess): void {
   try {
     system.secretFile.create(secretPath);

@@ -14,7 +14,7 @@ import { reportMove } from "./membership/moved-member.ts";
 import { untilPollMs, type Clock } from "../base/clock.ts";
 
 const REFILL_MS = 100;
-/** An idle connection does not show that the other machine has restarted. */
+/** An unused offered connection is replaced after this time, because it would not notice that the other machine has restarted. */
 const OFFER_LIFETIME_MS = 3000;
 
 interface Member {
@@ -51,9 +51,9 @@ function take(urls: PeerUrls, member: Member, offer: ByteStream, text: string): 
 }
 
 function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
-  /** The offers that are not in use yet, with their addresses. */
+  /** The connections offered to http peers and not yet used, with each peer's address. */
   const open = new Map<ByteStream, string>();
-  /** A member that has got a URL with https stays here until it stops. */
+  /** The peers that are offered connections. One whose URL has changed to https stays in the set until it stops. */
   const targets = new Set<string>();
   const offer = (address: string): void => {
     const ip = member.authenticator.dialer.ipOf(address);
@@ -76,7 +76,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     for (const event of ["error", "end", "close"]) connection.on(event, ended);
     connection.once("data", (bytes: Buffer) => {
       open.delete(connection);
-      // The URL is all that vouches for a member with http.
+      // An http peer has no certificate, so it is trusted because this member has dialled its listed URL.
       member.authenticator.takeForServer(connection);
       member.serve(connection);
       connection.emit("data", bytes);

@@ -1,5 +1,5 @@
 /**
- * The open ports of a member's process. A port that has opened stays open until the member ends (P22). Each stage of a start only
+ * The open ports of a member's process. A port that has opened stays open until the member ends (rule P22). Each stage of a start only
  * replaces the server behind it, also for the connections that exist.
  *
  *   waiting     the member has no usable files yet (lifecycle/steps/new-server.ts). Probes and other members get answers.
@@ -21,9 +21,15 @@ import type { System } from "./system.ts";
 
 /** A client of HTTP/1 that has given up looks like one that still waits, so its call must not be held for ever. */
 const CLIENT_PORT_HOLD_MS = 30_000;
-/** A port for members accepts gRPC at once, so only a refusal sends its clients to another member. */
+/**
+ * Calls at the peer port are held only briefly: it accepts gRPC connections at once, so only a refusal makes clients
+ * fail over.
+ */
 const PEER_PORT_HOLD_MS = 2000;
-/** A refusal before the deadline tells the client that nothing was done. */
+/**
+ * A call is held for at most this share of its timeout, because a refusal, unlike a timeout, tells the client that
+ * nothing was done.
+ */
 const DEADLINE_SHARE = 0.8;
 
 const CLIENT_CALLS = pathsWhere(({ isNative, service, name }) =>
@@ -50,7 +56,7 @@ export class OpenPorts {
     return this.#ports.values().some((port) => port.isHolding);
   }
 
-  /** Returns a port by its position among those of its kind. The number is no key, because several ports may have 0. */
+  /** Returns a port by its position among those of its kind. Port numbers cannot be the key, because several may be 0. */
   at(kind: "peer" | "client", position: number): OpenPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
@@ -71,12 +77,12 @@ export class OpenPorts {
 }
 
 export class OpenPort {
-  /** Where its connections and their calls wait for their turn. */
+  /** The queue that schedules this port's connections and calls. */
   readonly queue: TurnQueue;
   readonly #system: System;
   readonly #isForClients: boolean;
   readonly #optionsOf = new WeakMap<RpcServer, GrpcServerOptions>();
-  /** Releases each held call. */
+  /** One function for each held call, which releases it. */
   readonly #held = new Set<() => void>();
   readonly #hasServices = Promise.withResolvers<void>();
   #stage: Stage = "ready";
@@ -94,7 +100,7 @@ export class OpenPort {
     return this.#stage !== "ready";
   }
 
-  /** Returns a server for `serve`. The TLS and the limits of the first one that serves stay in effect. */
+  /** Creates a server to pass to `serve`. The port keeps the TLS settings and limits of its first server. */
   newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
     const shared: GrpcPort = {
       serve: (connection) => this.#transport?.serve(connection),
@@ -141,7 +147,8 @@ export class OpenPort {
   #forwarding(first: GrpcServerOptions): GrpcServerOptions {
     return {
       ...first,
-      // As at etcd, clients of gRPC go on waiting for the port, or use another member.
+      // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
+      // etcd.
       ...(this.#isForClients && { speaksLastUntil: this.#hasServices.promise }),
       http: (request) => this.#options.http(request),
       methods: { get: (path) => (this.isHolding ? this.#holding(path) : this.#options.methods.get(path)) },
@@ -158,7 +165,10 @@ export class OpenPort {
     return method && ((call) => (this.#holds(call, path) ? this.#hold(call, path) : method(call)));
   }
 
-  /** A multiplexed stream would keep the handler of the waiting member. Until it is accepted, its client makes ordinary calls. */
+  /**
+   * Returns whether a call must be held. That includes a multiplexed stream, which would otherwise stay bound to the
+   * waiting member's handler. Its client makes ordinary calls meanwhile.
+   */
   #holds(call: ServerCall, path: string): boolean {
     if (!this.isHolding) return false;
     return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED) !== null);

@@ -34,19 +34,19 @@ import type { Callers } from "./lifecycle/facts/callers.ts";
 import { type Intent, RESUME_ONLY } from "./lifecycle/model/intent.ts";
 
 export interface Conversion extends ConvertedMembers {
-  /** `convert` disposes of it. */
+  /** etcd's open data directory, which `convert` closes. */
   readonly etcd: EtcdDirectory;
 }
 
-/** What every start must give. */
+/** The options that have no default. */
 interface RequiredOptions {
-  /** Times, limits and sizes. */
+  /** The configured timeouts, limits and sizes. */
   readonly config: Config;
   readonly id: MemberId;
   readonly stateDirectory: string;
   /** The port for the other servers. It serves clients, too. */
   readonly listening: Listening;
-  /** How it connects to the other servers. */
+  /** Opens the connections to other servers. */
   readonly dialer: Dialer;
   readonly version: string;
   /** The dashboard and the playground. */
@@ -62,12 +62,12 @@ interface FurtherOptions extends PortPolicy {
   readonly conversion: Conversion | null;
   /** Whether the server runs with --restore, even if the intent does not use it. */
   readonly asksForRestore: boolean;
-  /** Decides only which flags its messages advise. */
+  /** Whether the server was started with etcd's flags. This only affects which flags its messages suggest. */
   readonly hasEtcdFlags: boolean;
   readonly system: System;
-  /** Ports besides `listening`. */
+  /** The ports for clients and metrics, in addition to the peer port. */
   readonly clientPorts: readonly ClientPort[];
-  /** The websites and host names that HTTP requests may come with. */
+  /** The allowed Origin and Host headers of HTTP requests. */
   readonly sites: Sites;
   /** What the list of members shows of this server. Without a name it is "server-ID"; without URLs, clients use `listening`. */
   readonly description: Partial<Description>;
@@ -81,16 +81,16 @@ interface FurtherOptions extends PortPolicy {
   readonly ownCertificate: X509Certificate | null;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
-  /** Whether the state directory gets etcd's "member", which stands for the server's files (placeholder-db.ts). */
+  /** Whether the data directory gets a placeholder for etcd's `member` directory (placeholder-db.ts). */
   readonly hasPlaceholderDb: boolean;
   readonly requestLimits: RequestLimits;
   /** How many learners clients of etcd may add while this server leads. */
   readonly maxLearners: number;
-  /** Without a lifetime, `config` has it. */
+  /** The settings for authentication tokens. The default lifetime comes from `config`. */
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
-  /** Of the password hashes that this server makes, from 4 to 31. */
+  /** The bcrypt cost of new password hashes, from 4 to 31. */
   readonly bcryptCost: number;
-  /** With this, a new cluster gets the user root and authentication (membership/root-user.ts); null: it does not. */
+  /** If set, a new cluster gets the user root with this password, and enables authentication (membership/root-user.ts). */
   readonly rootPassword: ByteString | null;
   /** Whether the client ports refuse calls while authentication is disabled. */
   readonly requiresAuth: boolean;
@@ -104,10 +104,10 @@ interface FurtherOptions extends PortPolicy {
 
 export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 
-/** The files or the cluster may decide the id. */
+/** The options before the member's id is known, which may come from its files or its cluster. */
 export type MemberOptions = Omit<ServerOptions, "id">;
 
-/** What every stage of a start has. */
+/** The process-wide components that all stages of a start share. */
 export interface ServerProcess {
   readonly system: System;
   readonly options: ServerOptions;
@@ -116,7 +116,7 @@ export interface ServerProcess {
   readonly gate: ClientGate;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
-  /** Tells this process from a duplicate of it. */
+  /** A random id that distinguishes this process from another one running as the same member. */
   readonly processId: string;
   /** Ends the process with an error. */
   readonly end: (error: unknown) => void;
@@ -129,7 +129,7 @@ export interface ServerProcess {
   readonly certificates: CertificateWatch;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
-  /** Absolute. */
+  /** The absolute path of the shared secret's file. */
   readonly secretPath: string;
 }
 
@@ -168,14 +168,14 @@ export interface Listening {
   /** The address comes from config.ini, not from --listen. */
   readonly byDefault: boolean;
   readonly tls: ServerTls | null;
-  /** Ports that serve the same, with another number or scheme. */
+  /** Additional peer ports, with another number or scheme. */
   readonly further?: readonly Pick<ClientPort, "hosts" | "port" | "tls">[];
 }
 
 /** A port that serves no calls between servers. */
 export interface ClientPort extends Pick<Listening, "hosts" | "port"> {
   readonly tls: ServerTls | null;
-  /** "http" includes the API as JSON. "metrics" includes health. */
+  /** What the port serves. "http" includes the JSON API, and "metrics" includes the health checks. */
   readonly serves: "all" | "grpc" | "http" | "metrics";
   /** Whether a certificate for servers has all rights here. Otherwise it names a user, like any other. */
   readonly trustsServerCertificates: boolean;

@@ -14,11 +14,12 @@ const CHECK_MS = 1000;
 
 interface Hint {
   /**
-   * Empty if the state file names other members. That of a member which began alone does not, and neither do its flags. After damage it
-   * would take itself for a single member, and ask no other one for a rebuild (lifecycle/steps/rebuilding.ts).
+   * The other members' addresses; empty if the state file lists them. A member that bootstrapped alone has them in
+   * neither its state file nor its flags, and after damage would know no peer to rebuild from
+   * (lifecycle/steps/rebuilding.ts).
    */
   readonly peers: readonly string[];
-  /** The last IP address of each member's host name, for a start while DNS is down (N1). */
+  /** The last IP address of each member's host name, for a start while DNS is down. */
   readonly ips: Readonly<Record<string, string>>;
 }
 
@@ -33,7 +34,7 @@ export class PeerHint {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves to no address if the file is missing, damaged, unreadable or of another cluster. */
+  /** Resolves to the saved peer addresses; none if the file is missing, damaged, unreadable or from another cluster. */
   async read(): Promise<readonly string[]> {
     return (await this.#saved()).peers;
   }
@@ -74,7 +75,7 @@ export async function recallAddresses({ options, system }: ServerProcess): Promi
   for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.remember(host, ip);
 }
 
-/** Resolves when `stop` is aborted. */
+/** Keeps the file of peer addresses up to date until `stop` is aborted. */
 export function keepPeerHint(
   { options: { id, stateDirectory, dialer }, addresses, system }: ServerProcess,
   { fs, identity }: { readonly fs: FileSystem; readonly identity: Identity },

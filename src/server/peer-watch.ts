@@ -11,14 +11,14 @@ import type { ServerStatus } from "../net/wire/wire.ts";
 import type { ServerProcess } from "./options.ts";
 
 const LOOK_MS = 500;
-/** Without a leader, the cluster may be waiting for this member to announce itself. */
+/** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
 const LEADERLESS_LOOK_MS = 50;
 const ANNOUNCE_MS = 2000;
-/** The search for a duplicate delays the return of a member whose old address is silent. */
+/** The probe for a duplicate of this member is short, because it delays the announcement if the old address does not respond. */
 const DUPLICATE_MS = 200;
-/** While connections last, no other lookup would show that DNS is back. */
+/** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
 const LOOKUP_AGAIN_MS = 15_000;
-/** A slow name server would otherwise fail and recover with each lookup. */
+/** How long DNS must work before its recovery is logged, so that a slow name server does not flood the log. */
 const STEADY_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
@@ -35,9 +35,9 @@ type Watcher = Caller & Pick<ServerProcess, "log" | "processId">;
 
 interface Seen {
   failingSinceMs: number | null;
-  /** Since the member last answered. */
+  /** The failure causes logged since the peer last answered. */
   readonly loggedCauses: Set<string>;
-  /** null: lookups of its name work, as far as the log says. */
+  /** The times of a logged DNS failure for the peer's name; null if there is none. */
   lookups: { failedAtMs: number; retriedAtMs: number } | null;
   /** The connection after which this member has last announced itself. */
   announcedAfter: object | null;
@@ -132,8 +132,8 @@ export class PeerWatch {
   }
 
   /**
-   * In etcd it suffices that one of two members can find the other. Here each connects for its own calls, so a member with a new IP
-   * address would wait until the name servers of the others have it (N5). Earlier releases do not know the call.
+   * Tells a peer this member's IP address. Unlike in etcd, each member dials for its own calls, so one with a new
+   * address would otherwise have to wait for the peer's DNS. Earlier releases do not implement the call.
    */
   async #announce(address: string): Promise<void> {
     const { authenticator, addresses, processId } = this.#server;

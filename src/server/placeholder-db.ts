@@ -1,4 +1,7 @@
-/** Keeps "member" in the data directory of a server with etcd's flags (etcd-files/member-directory.ts). */
+/**
+ * Maintains a placeholder for etcd's `member` directory, which scripts delete or move to reset a member
+ * (etcd-files/member-directory.ts).
+ */
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
@@ -6,7 +9,10 @@ import { followPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-di
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OS_SYSTEM } from "./system.ts";
 
-/** Moves the server's files as "member" was moved, and logs that. Rejects as followPlaceholderDb. */
+/**
+ * Sets the server's files aside, or brings them back, if etcd's `member` directory was removed or put back. Rejects
+ * like `followPlaceholderDb`.
+ */
 export async function followMemberDirectory(
   fs: FileSystem,
   directory: string,
@@ -24,7 +30,10 @@ export async function followMemberDirectory(
   if (broughtBack !== null) log.warn('"member" was put back, and so is its data', { from: broughtBack });
 }
 
-/** Writes "member" as soon as the cluster version has risen. Until then release 0.1, which refuses it, may need the files. */
+/**
+ * Writes the placeholder `member` directory once the cluster version has risen. Until then a downgrade to release 0.1,
+ * which refuses it, must work.
+ */
 export class PlaceholderDb {
   readonly #fs: FileSystem;
   readonly #directory: string;
@@ -39,7 +48,7 @@ export class PlaceholderDb {
     this.#log = log;
   }
 
-  /** Returns the write, which never rejects; null if it is not due yet. */
+  /** Starts writing the placeholder when it is due. Returns that write, which never rejects, or null before then. */
   update(): Promise<void> | null {
     if (this.#written === null && this.#machine.clusterInfo.version > FIRST_VERSION)
       this.#written = this.#write();

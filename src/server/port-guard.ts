@@ -1,15 +1,15 @@
-/** The guard of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
+/** The access control of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
 import { forClients, forJsonClients, type Guard, type GuardOptions } from "../auth/guard.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, type TlsPorts } from "../net/tls.ts";
 
 export interface PortPolicy {
-  /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
+  /** Whether other machines can connect without TLS, in which case remote peers cannot be authenticated. */
   readonly isOpen: boolean;
   /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
   readonly trustsClients: boolean;
 }
 
-/** `ports` are those for the other servers. */
+/** Derives the access rules from the TLS settings of the peer `ports`. */
 export function guardRules(
   ports: TlsPorts,
   { isOpen, trustsClients }: PortPolicy,

@@ -105,7 +105,7 @@ export class Ports {
     }
   }
 
-  /** See `RpcServer.drain`. */
+  /** Releases the held calls, and lets the in-flight calls on all ports finish (`RpcServer.drain`). */
   async drain(): Promise<void> {
     this.#openPorts.release();
     await Promise.all(this.#all.map(({ server }) => server.drain()));
@@ -133,7 +133,7 @@ function httpOptions(
     version: options.version,
     hosts,
     isEncrypted: tls?.allowsPlain === false,
-    // As in etcd, a port for metrics has no list of hosts.
+    // As in etcd, the host whitelist does not apply to a metrics port.
     sites: serves === "metrics" ? NO_SITES : options.sites,
     ...gate.health(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [

@@ -59,7 +59,7 @@ export async function caughtUp({ node, clock }: Membership, stop: AbortSignal): 
   while (!stop.aborted && (await node.read()).kind !== "ready") await pause(clock, RETRY_MS);
 }
 
-/** Resolves to true if nothing was left to do. */
+/** Publishes this member's name and URLs if necessary. Resolves to true if the cluster already had them. */
 async function publishOnce({
   node,
   members,
@@ -74,7 +74,7 @@ async function publishOnce({
   if (self === null || leader === null) return false;
   const description = members.unpublished(self);
   if (description === null) return true;
-  // A single member may advertise a peer URL that it cannot reach.
+  // A leader publishes without an RPC, because a single member may advertise a peer URL that it cannot reach.
   if (leader === self) {
     await members.publish(id, description);
     return false;
@@ -90,7 +90,8 @@ async function publishOnce({
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await nextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // A directory of release 0.1 has no "member" whose deletion would do (placeholder-db.ts).
+  // Advise emptying the whole directory: one from release 0.1 has no `member` placeholder to delete
+  // (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
     // Bitnami's entry script waits for this text of etcd.
@@ -98,7 +99,10 @@ export async function removal(membership: Membership, stop: AbortSignal): Promis
   );
 }
 
-/** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */
+/**
+ * Asks the peers whether this leaderless server was removed. A leader does not send a removed server the entry that
+ * removes it.
+ */
 async function isRemoved({ node, addresses, clusterId, authenticator }: Membership): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;

@@ -1,4 +1,4 @@
-/** Puts together what enforces the rates of limits at a member (api/limits/). */
+/** Wires up a member's rate limiting (api/limits/). */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
 import { RateReports, type ReportsParts } from "../api/limits/rate-reports.ts";

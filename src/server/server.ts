@@ -4,7 +4,7 @@
  *   1. Open the files (files.ts), and rebuild them if they are damaged (lifecycle/steps/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
  *   3. Build the services (services.ts).
- *   4. Replay the log, and serve on the ports (ports.ts). A member that had to wait for its files has opened them before (open-ports.ts).
+ *   4. Replay the log, and serve on the ports (ports.ts). The ports are already open if the member had to wait for its files (open-ports.ts).
  */
 import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
@@ -65,7 +65,7 @@ import { withNextStep } from "./lifecycle/next-step.ts";
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
-  /** Resolves when it has caught up with a leader and is listed correctly, or has stopped. */
+  /** Resolves when the server has caught up with a leader and published its name and URLs, or has stopped. */
   untilReady(): Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
@@ -75,7 +75,7 @@ export interface RunningServer {
 
 /** How long a leader that stops waits for the first entry of its successor. */
 const NEW_LEADER_MS = 300;
-/** A member that has its files, but finds no leader, holds the calls of clients for so long. */
+/** How long a starting member holds client calls while it looks for a leader. */
 const FIRST_LEADER_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
 
@@ -95,7 +95,7 @@ export interface MemberSupervision {
   beforeStop(drain: () => Promise<void>): Promise<void>;
 }
 
-/** Does the stages 2 to 4. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
+/** Starts serving from opened files. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
 export async function startServer(
   server: ServerProcess,
   files: MemberFiles,
@@ -165,7 +165,7 @@ export async function startServer(
     recorder.end(null);
     stopping.abort();
     unwatchCertificates();
-    // Before the RPC server: the node transfers leadership, which takes messages from the others.
+    // Stop the node before the RPC server, because a leadership transfer needs messages from the peers.
     await node.stop(true, async (transfer) => {
       // A new leader must connect before the ports close. A read completes when its first entry has arrived.
       if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
@@ -198,7 +198,8 @@ export async function startServer(
   files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: ports.mainPort, pid: process.pid, version });
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
-  // A server that joined may have been added by a client of etcd. One that had other options before has published those.
+  // The published name and URLs may need an update if the server was added through etcd's API, or has published others
+  // before.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   supervision.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
@@ -297,19 +298,19 @@ export function newProcess(
   };
 }
 
-/** Rejects when another directory has taken the place of the member's, which an idle member would not notice (P16). */
+/** Rejects when another directory has taken the place of the member's, which an idle member would not notice. */
 async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
   for (; !stop.aborted; await nextPoll(clock, DIRECTORY_CHECK_MS)) {
     try {
       fs.requireInPlace();
     } catch (error) {
-      // A directory that cannot be looked at may still be the right one.
+      // Ignore a failed stat, which does not show that the directory was replaced.
       if (faultOf(error).kind === "foreign") throw error;
     }
   }
 }
 
-/** Calls `end` when the server has done what it must after a failure of its node. */
+/** Handles a fatal node error: marks the files as corrupt, retired or damaged if necessary, and then calls `end`. */
 function endAfter(
   failure: unknown,
   { options, log, system }: ServerProcess,
@@ -342,7 +343,8 @@ function endAfter(
       const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverFiles(options.stateDirectory, options.id);
       if (failure instanceof VanishedFileError) {
-        // Closing writes a deleted log back. Intact files in place of the member's own may be an older copy.
+        // Check for damage before closing, which writes a deleted log back. If there is none, do not restart: the files
+        // may be an older copy.
         const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
         if (damage === null || isAlone) return failure;
       }
@@ -350,7 +352,7 @@ function endAfter(
       await markDamaged(fs, files);
       return new NeedsRebuildError(failure);
     };
-    // The call that has found the damage gets its error first.
+    // Defer the shutdown, so that the call which found the damage gets its error first.
     system.clock.defer(
       () =>
         void prepareRebuild().then(end, (error: unknown) =>

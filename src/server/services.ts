@@ -45,21 +45,21 @@ export interface Services {
   readonly rights: Rights;
   readonly members: Members;
   readonly finished: FinishedCalls;
-  /** Where the calls at the port for servers wait for their turn, and the long work of all clients. */
+  /** The queue that schedules calls at the peer port, and long-running work of all clients. */
   readonly queue: TurnQueue;
   readonly keyValueStore: Handlers<"KeyValueStore">;
   readonly frontEnd: MemberFrontEnd;
   readonly etcd: EtcdServices;
   readonly rates: RateLimits;
   readonly series: SeriesRecorder;
-  /** Whether other servers prove themselves with the secret of the cluster. */
+  /** Whether peers authenticate with the cluster's shared secret. */
   readonly needsSecret: boolean;
   /** Rejects with GrpcError if authentication would cut a member off. */
   readonly checkPeers: () => Promise<void>;
   readonly stop: () => void;
 }
 
-/** Who calls, and what they may do. */
+/** The components for authentication and authorization. */
 interface Access extends Pick<Services, "guard" | "users" | "rights" | "needsSecret"> {
   readonly tokens: Tokens;
 }
@@ -84,7 +84,8 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     : null;
   const checkMembers = async (): Promise<void> => {
     const { configuration } = node.status();
-    // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
+    // This server's own address is checked too, because peers cannot authenticate by the secret at an address other
+    // than localhost.
     if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
       await checkPeers(authenticator, configuration, addresses, needsSecret && options.secretPath === null);
   };
@@ -99,7 +100,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
-    // Only a leader knows the present clocks of the other members.
+    // Only the leader uses the cluster's time, because only it knows the other members' clocks.
     timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
     queue,
     authenticator,
@@ -259,7 +260,7 @@ function nativeContext(
     onTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
-      // A proof of the secret is for one port, so it does not pass a tunnel.
+      // Authentication by the secret is bound to a port number, so it fails through a tunnel (`via`).
       refusesCaller: needsSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
       users: authenticator.isFromServer(call) ? encodeUsers(users.own) : "",
       authEnabled: users.own.isEnabled,

@@ -1,5 +1,5 @@
 /**
- * Deletes the files that a member has set aside, when it has read every value of their replacement (P15). They stay for a day, so that an
+ * Deletes the files that a member has set aside, when it has read every value of their replacement (rule P15). They stay for a day, so that an
  * operator can take a repair back, unless their space is needed. The only voter deletes only collected segments: no majority vouches that it
  * has every write.
  *
@@ -32,17 +32,20 @@ import type { KeptDirectory } from "./recording/incidents.ts";
 import { copyOf } from "../engine/kv/store/value-copy.ts";
 
 const POLL_MS = 1000;
-/** Between two listings of a directory that had no set-aside files, and between two attempts at a proof. */
+/** The pause after finding no set-aside files, or after failing to verify their replacement. */
 const RETRY_MS = 10_000;
 const KEPT_MS = 24 * 60 * 60 * 1000;
 const KEPT_DIRECTORIES = 2;
-/** Whole data directories: see own-files.ts, etcd-files/member-directory.ts and frontend/supervisor/stopped-servers.ts. */
+/**
+ * Matches set-aside data directories, from own-files.ts, etcd-files/member-directory.ts and
+ * frontend/supervisor/stopped-servers.ts.
+ */
 const FORMER_DIRECTORY = /^(?:raftkv-(?:removed|replaced|set-aside)-|server_(\d+)\.replaced-)/;
 
 interface FormerFiles extends KeptDirectory {
   /** Reads the histories of all members in the directory, and of the files that those have set aside. */
   readonly read: () => Promise<readonly FormerHistory[]>;
-  /** null: they are not read yet. */
+  /** The cached result of `read`; null until it has succeeded. */
   histories: readonly FormerHistory[] | null;
 }
 
@@ -53,11 +56,11 @@ export class SetAsideKeeper {
   readonly #files: ServerFiles;
   /** When this process has first seen each directory. */
   readonly #seenMs = new Map<string, number>();
-  /** The segments that the present proof has read. */
+  /** The segments already verified in the current pass over the checkpoint. */
   readonly #proven = new Set<string>();
-  /** Whether the member has taken from the files all values that it lacks. */
+  /** Whether the member's values were all found intact, so that it needs none from the set-aside files. */
   #isComplete = false;
-  /** By path. */
+  /** The set-aside directories, by path. */
   #former = new Map<string, FormerFiles>();
 
   constructor(process: ServerProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
@@ -68,7 +71,10 @@ export class SetAsideKeeper {
     process.incidents.keptDirectories = () => [...this.#former.values()].filter((each) => this.#isKept(each));
   }
 
-  /** Finds the directories, and reads no file. Called before the member serves, so that no check passes by coming early. */
+  /**
+   * Lists the set-aside directories without reading them. Called before the member serves, so that an early `raftkv
+   * check` cannot miss them.
+   */
   async list(): Promise<void> {
     const { fs, identity } = this.#member;
     const { stateDir, serverId } = this.#files;
@@ -80,7 +86,7 @@ export class SetAsideKeeper {
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
       const match = FORMER_DIRECTORY.exec(name);
-      // The members of a frontend share the directory.
+      // Skip directories of other current members, which share the state directory under a frontend.
       const owner = Number(match?.[1] ?? serverId);
       if (match === null || (owner !== serverId && memberOf(configuration, owner) !== null)) continue;
       add(`${stateDir}/${name}`, "writes", name.startsWith("raftkv-replaced-") ? null : identity.clusterId);
@@ -98,13 +104,13 @@ export class SetAsideKeeper {
     return histories.some((history) => mayHaveOtherWrites(history, this.#engine.machine));
   }
 
-  /** Resolves when `stop` is aborted. */
+  /** Deletes redundant set-aside files periodically, until `stop` is aborted. */
   async run(stop: AbortSignal): Promise<void> {
     while (!stop.aborted)
       await pause(this.#process.system.clock, (await this.#step(stop).catch(nullIfExpected)) ?? RETRY_MS);
   }
 
-  /** Resolves to the time until the next step. */
+  /** Deletes the directories that are due and verified as redundant. Resolves to the delay until the next step. */
   async #step(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
     const { log, system, incidents } = this.#process;
@@ -141,7 +147,7 @@ export class SetAsideKeeper {
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#isComplete = !abstains;
     this.#proven.clear();
-    // The member has caught up meanwhile, which may show that the histories part.
+    // Check again: the member has caught up meanwhile, which may reveal that the histories diverge.
     for (const aside of unwanted.filter(mayGo)) {
       if (removed.includes(aside)) await discardRemoved(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");

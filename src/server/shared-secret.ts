@@ -10,7 +10,7 @@ import { checkPeer, HOW_TO_SHARE } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { NewServer } from "./lifecycle/steps/new-server.ts";
 
-/** A joining server tries again many times per second. */
+/** The warning is logged only once, because a joining server retries many times per second. */
 let hasWarned = false;
 
 /** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */

@@ -1,4 +1,4 @@
-/** What a member takes from its machine. The simulator has another System, and a Dialer for its network. */
+/** A member's interface to the operating system. The simulator supplies its own, and a Dialer for the network. */
 import { randomBytes, randomUUID } from "node:crypto";
 import { readdir, stat, statfs } from "node:fs/promises";
 import { totalmem } from "node:os";
@@ -26,9 +26,9 @@ interface DiskSize {
 }
 
 export interface System {
-  /** Returns the memory of this process. */
+  /** Returns the resident memory of this process. */
   residentBytes(): number;
-  /** Returns the part of it that the kernel cannot drop, and that a memory limit must therefore allow. */
+  /** Returns the resident memory that the kernel cannot reclaim, and that a memory limit must therefore allow. */
   anonymousBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
@@ -38,7 +38,7 @@ export interface System {
   /** Returns a random integer from `min` to `max`, both included. */
   readonly randomInt: (min: number, max: number) => number;
   readonly randomId: () => string;
-  /** Returns a text that nobody can guess. */
+  /** Returns a cryptographically random string. */
   readonly newSecret: () => string;
   readonly newRouterId: () => number;
   readonly createLogger: (...name: readonly string[]) => Logger;
@@ -56,13 +56,13 @@ export interface System {
   };
   readonly newGrpcServer: GrpcServerFactory;
   readonly newTurnQueue: () => TurnQueue;
-  /** The simulator changes sizes here, and observes the node. */
+  /** Creates the engine. The simulator overrides this to change sizes and observe the node. */
   readonly createEngine: (parts: EngineParts) => Engine;
 }
 
 export { systemClock };
 
-/** Finding the limit reads a dozen files, so its result counts for so long. */
+/** How long the memory limit is cached, because finding it reads a dozen files. */
 const MEMORY_LIMIT_MS = 10_000;
 let memoryLimit = { bytes: 0, untilMs: -Infinity };
 

@@ -6,7 +6,7 @@ const MAX_AGE_MS = 5000;
 
 /**
  * Returns a function that reports the last measured usage of a server, and measures again if that is old. It never waits for the
- * disk: frontends find the leader with the same call.
+ * disk: frontends find the leader with the Status call that reports this.
  */
 export function usageMeter(
   system: System,

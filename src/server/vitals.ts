@@ -1,4 +1,4 @@
-/** Reports how near a member is to its limits. Nothing here waits for the disk: frontends find the leader with the same call. */
+/** Reports how near a member is to its limits. Nothing here waits for the disk: frontends find the leader with the Status call that reports this. */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { QUOTAS, RATES } from "../engine/kv/limits.ts";
 import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
@@ -6,7 +6,7 @@ import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
 
-/** Returns null until the member has measured its machine. */
+/** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function vitalsOf(
   { options, metrics, syncs, certificates, system, incidents }: ServerProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,

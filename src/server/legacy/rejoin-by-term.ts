@@ -13,16 +13,16 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
-/** `statuses` are those of all other voters. Returns why the member cannot rejoin now, if it cannot. */
+/** Computes the state with which to rejoin from the statuses of all other voters. Returns the reason if that is not safe now. */
 export function rejoinByTerm(
   id: MemberId,
   statuses: readonly ServerStatus[],
 ): { readonly hardState: HardState; readonly membersFrom: number } | string {
-  // A majority could otherwise consist of servers that have forgotten entries.
+  // No other voter may be abstaining, or a majority could consist of servers that have forgotten entries.
   const abstaining = statuses.find(({ abstains }) => abstains);
   if (abstaining !== undefined)
     return `server ${abstaining.id} was replaced and is still catching up: try again later`;
-  // A configuration that every other voter has cannot be undone.
+  // All other voters must have the same configuration, because only then can it not be rolled back.
   if (!statuses.every(({ members }) => isSameConfiguration(members, statuses[0]?.members ?? [])))
     return "a membership change is in progress: try again";
   return {

@@ -42,7 +42,7 @@ import { RestoreReceiver } from "./steps/restore-transfer.ts";
 import { openBackup } from "./steps/restoring.ts";
 
 const ADMIT_TIMEOUT_MS = 10_000;
-/** After a failed attempt at an order, which may have read all data. */
+/** The delay before a failed recovery order is retried. It is long because an attempt may read all data. */
 const ORDER_RETRY_MS = 15_000;
 
 export class Actions {
@@ -57,7 +57,7 @@ export class Actions {
     this.#receiver = new RestoreReceiver(member.options.system.fileSystem(), member.options.stateDirectory);
   }
 
-  /** Rejects with RaftKvError, or with UsageError if the flags are wrong. */
+  /** Carries out a step. Rejects with RaftKvError, or with UsageError if the flags are wrong. */
   async take(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
     const { stop } = this.#options;
     switch (step.kind) {
@@ -111,7 +111,7 @@ export class Actions {
     };
   }
 
-  /** Deletes a backup that was sent for an order which the platform no longer has, or to an earlier process. */
+  /** Deletes a received backup if its recovery order was withdrawn, or if it was sent to an earlier process. */
   async dropUnorderedBackup(facts: Facts): Promise<void> {
     if (facts.survey?.view) await this.#receiver.keepOnly(givenOrder(facts));
   }
@@ -143,7 +143,10 @@ export class Actions {
     if (asksForRestore && intent.kind === "manual") this.#member.process().incidents.restoreUndone("flag");
   }
 
-  /** Logs a way into the cluster that the flags have not asked for (B4). A new learner has lost nothing, so its `way` is null. */
+  /**
+   * Warns that the member joins or rejoins although its flags did not ask for it. `way` is null for a new learner,
+   * which has lost nothing.
+   */
   #logChoice(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, asksForRestore } = this.#options;
     if (!heedsClaims(intent)) return;
@@ -180,7 +183,7 @@ export class Actions {
     const { backupPath, bump } = intent.origin;
     const found = (origin: Origin): Promise<void> => {
       const id = firstIdOf(intent);
-      // The backup is opened before the present files are put away.
+      // `#create` is a callback, so that the current files are set aside only after the backup has been opened.
       return foundAlone(this.#member.server(id), intent.self, order, origin, (create) =>
         this.#create(id, create),
       );
@@ -235,7 +238,7 @@ export class Actions {
     const own = filesOf(facts);
     const server = this.#member.server();
     const { backupPath, archive, bump } = automaticOf(facts.intent).origin;
-    // Only an order puts files in use away, and not for a backup that cannot be read.
+    // Before a recovery order sets files in use aside, check that the backup which replaces them is readable.
     if (isInUse(own) && backupPath !== null) {
       await this.#attempt(givenOrder(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
@@ -259,14 +262,14 @@ export class Actions {
     const { fs } = server;
     this.#member.beginChange();
     if (intent.kind === "automatic") {
-      // The new files may have another id than those whose creation was interrupted.
+      // Set aside what an interrupted creation has left, because the new files may get another member id.
       const local = await readLocal(server, intent);
       if ((await listServers(fs, stateDirectory)).length > 0)
         await putAway(server, local.kind === "files" ? local : null);
       await checkDisk(server);
       if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
     } else if (intent.force !== null) {
-      // The flags of a new member may be a copy of the survivor's.
+      // Ignore --force-new-cluster: a new member's flags may have been copied from the forced survivor.
       await new ForceMark(fs, stateDirectory, id).ignoreWithoutData(server.log);
     }
     await create(server);

@@ -20,7 +20,7 @@ import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
 import { LEADERLESS_MS, PARTITION_MS, isSilent } from "./model/verdict.ts";
 
-/** `failure` is why the files could not be opened; null if that was not tried. */
+/** Explains why the member waits, and what to do. `failure` is the error from opening the files; null if that was not tried. */
 export function waitingText(
   { obstacle, advice }: WaitStep,
   facts: Facts,
@@ -102,7 +102,7 @@ export function givenUpText(standing: "removed" | "replaced" | "outdated", clust
   }[standing];
 }
 
-/** Returns "" if there is nothing to advise. */
+/** Returns the message for a cluster without a leader; "" if there is nothing to advise. */
 export function leaderlessText(advice: Advice, facts: Facts): string {
   const text = adviceText(advice, facts);
   const cluster = advice.clusterId === NO_CLUSTER ? "an earlier cluster" : `cluster ${advice.clusterId}`;
@@ -114,7 +114,7 @@ export function adviceText(advice: Advice, facts: Facts): string {
   return `${noEffectText(advice, facts)} ${remedyText(advice, facts)}`.trim();
 }
 
-/** Returns a sentence; "" if there is no order, or it can act. */
+/** Explains why the recovery order has no effect. Returns "" if there is no order, or if it can take effect. */
 export function noEffectText({ order, objection }: Advice, { survey, local }: Facts): string {
   const replaced = survey?.view?.record?.replaced ?? (local.kind === "files" ? local.formerClusters : []);
   if (replaced.includes(parseOrder(order)?.clusterId ?? ""))
@@ -161,7 +161,10 @@ function remedyText(advice: Advice, facts: Facts): string {
   }
 }
 
-/** Returns "" unless pods with earlier settings are silent, while this member shows that the new settings work. */
+/**
+ * Returns advice for a stuck rollout, in which pods with old settings do not respond while this one runs with the new
+ * ones; otherwise "".
+ */
 function rolloutText({ intent, survey }: Facts): string {
   const { self } = automaticOf(intent);
   const { view, wanted, peers } = survey ?? NOBODY_ASKED;
@@ -190,7 +193,10 @@ function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {
   );
 }
 
-/** Returns what a member with a manual intent logs; "" unless it lacks a leader, and knows of an archive. */
+/**
+ * Returns advice on forcing versus restoring for a member without --auto-join; "" unless it has no leader and knows of
+ * an archive.
+ */
 export function manualChoiceText({ local, leaderlessMs }: Facts): string {
   const own = ownLog(local);
   if (!own?.archives?.length || leaderlessMs < LEADERLESS_MS) return "";
@@ -276,7 +282,10 @@ function howToSend(intent: AutomaticIntent, { archive = ["ARCHIVE"] }: PlatformV
   return `keep ${atAgent(intent, "exec -it", "snapshot", "restore", ...archive, ...flags)} running until the pods are ready`;
 }
 
-/** A pod cannot know how to call Helm for its installation, which may not even be a release. */
+/**
+ * Explains how to give a recovery order. Uses kubectl on Kubernetes, because a pod cannot know the Helm command of its
+ * installation.
+ */
 function howToOrder(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
   if (view === null) {
     const leftOver =
@@ -294,7 +303,7 @@ function setOf({ self }: AutomaticIntent): string {
   return self.name.replace(/-?\d+$/, "");
 }
 
-/** A pod has the host name STATEFULSET-N.SERVICE.NAMESPACE.svc. */
+/** Builds a kubectl command. The namespace comes from the pod's host name, STATEFULSET-N.SERVICE.NAMESPACE.svc. */
 function kubectl({ address }: PeerName, action: string, ...args: readonly string[]): string {
   const namespace = address.replace(/:\d+$/, "").split(".")[2];
   const place = namespace === undefined ? [] : ["-n", namespace];

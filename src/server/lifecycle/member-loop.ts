@@ -1,6 +1,6 @@
 /**
  * Runs a member: gathers the facts, asks `decide` (model/decide.ts), and takes the step, until the member serves. serving-loop.ts then
- * goes on with the same table.
+ * keeps calling `decide`.
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../base/errors.ts";
@@ -28,11 +28,11 @@ import { StartingMember } from "./starting-member.ts";
 import { reviewFlags } from "./steps/refusing.ts";
 
 const RETRY_MS = 1000;
-/** For the waits that end by themselves within seconds. */
+/** The poll interval for waits that end by themselves within seconds. */
 const SHORT_RETRY_MS = 200;
 /** How often a step that waits for other members is decided again. */
 const RECONSIDER_MS = 2000;
-/** A failed start may have left files open, so the next attempt is that of a new process. */
+/** The delay before the process restarts after a failed start. A retry needs a new process, because files may still be open. */
 const RESTART_MS = 30_000;
 
 /**
@@ -57,7 +57,7 @@ class MemberLoop {
   readonly #observer: Observer;
   readonly #actions: Actions;
   readonly #log: RepeatingLog;
-  /** What this process has found out about its present files, and the directory does not show. */
+  /** What this process has learned about its files beyond what `readLocal` reports. */
   #findings: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
@@ -109,7 +109,7 @@ class MemberLoop {
     return local.kind === "files" ? { ...local, ...this.#findings } : local;
   }
 
-  /** Resolves to null unless the member serves. */
+  /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
   async #take({ step, facts }: Decision): Promise<RunningServer | null> {
     assert(step.kind !== "survey", "the observer takes the surveys");
     await this.#actions.dropUnorderedBackup(facts);
@@ -124,7 +124,7 @@ class MemberLoop {
   async #act(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
     await this.#actions.take(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
-    // A full disk may not have taken the mark.
+    // Keep the new membership status in memory too, because a full disk may have failed to store it.
     if (step.kind === "giveUp") this.#findings = { standing: step.standing };
     else if (step.kind !== "refuseOrder") {
       this.#findings = {};
@@ -150,7 +150,7 @@ class MemberLoop {
     this.#observer.beginWaiting();
   }
 
-  /** A cluster that calls meanwhile keeps the new one from being created, until that has been decided again. */
+  /** Bootstraps a cluster. If another cluster calls meanwhile, the bootstrap pauses until `decide` has confirmed it. */
   async #bootstrap(step: BootstrapStep, facts: Facts): Promise<void> {
     const { callers } = this.#member;
     let weighedCalls = callers.count;
@@ -189,7 +189,7 @@ class MemberLoop {
     }
   }
 
-  /** Resolves to null if a repair waits for other members, and the table has another step by now. */
+  /** Opens the files. Resolves to null if `decide` chooses another step while a repair waits for peers. */
   #openFiles(process: ServerProcess, local: OwnFiles): Promise<MemberFiles | null> {
     let repairing: OwnFiles | null = null;
     const isStillChosen = async (): Promise<boolean> => {
@@ -209,7 +209,10 @@ class MemberLoop {
     );
   }
 
-  /** Runs a step that may wait for other members without end. Resolves to null if the table has had another one twice in a row. */
+  /**
+   * Runs a step that may wait for peers indefinitely. Aborts it and resolves to null if `isStillChosen` is false twice
+   * in a row.
+   */
   async #whileChosen<T>(
     isStillChosen: () => Promise<boolean>,
     run: (stop: AbortSignal) => Promise<T>,
@@ -234,7 +237,10 @@ class MemberLoop {
     }
   }
 
-  /** Resolves when the next round is due. `decision` is null if the directory could not be read. */
+  /**
+   * Logs a failed step and waits before the retry, or rethrows if the member must exit. `decision` is null if the
+   * directory was unreadable.
+   */
   async #afterFailure(decision: Decision | null, error: RaftKvError): Promise<void> {
     const { intent, stop, system } = this.#options;
     if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;

@@ -59,7 +59,7 @@ export async function askSituation(
   return { members: withNames(members), flags: flagsFor(running.join(), surveyor.authenticator.dialer) };
 }
 
-/** A command on the machine of this member can use its certificate. */
+/** Returns the connection flags for a suggested command, which runs on this machine and so can use the member's certificate. */
 function flagsFor(address: string, { tls }: Dialer): CallFlags {
   const { ca: cacert, cert, key } = tls?.credentials.files ?? {};
   const files = Object.entries({ cacert, cert, key }).flatMap(([name, path]) =>
@@ -68,7 +68,7 @@ function flagsFor(address: string, { tls }: Dialer): CallFlags {
   return { raftkv: ["--address", address, ...files], etcdctl: [] };
 }
 
-/** Returns the sentences for member `id`, which has no files. */
+/** Returns the operator's next step for member `id`, which has no files. */
 export function noFilesAdvice(situation: Situation | null, id: MemberId): string {
   const member = situation?.members.find((each) => each.id === id);
   if (situation === null || member === undefined) return NO_ANSWER;
@@ -124,7 +124,10 @@ function firstStartAdvice(id: MemberId): string {
   );
 }
 
-/** In a directory with several members, `snapshot save` may choose another one. */
+/**
+ * Returns the commands that back up this member's data. A shared directory is split first, or `snapshot save` might
+ * pick another member.
+ */
 async function savingAdvice({ options: { id, stateDirectory }, system }: ServerProcess): Promise<string> {
   if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
     return `First run ${saveCommand(stateDirectory)}.`;
@@ -144,7 +147,7 @@ async function situationOf(server: ServerProcess, known: Configuration): Promise
     .map((member) => server.addresses.reached(member));
   const situation = await askSituation(server, [...new Set([...contacts, ...listed, ...hinted])], id);
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
-  // A frontend starts the members of this directory.
+  // cluster.json shows that a frontend supervises these members, so the suggested commands go to it.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });
   return {
     members: Array.from(situation.members, (member) => ({ ...member, supervised: true })),

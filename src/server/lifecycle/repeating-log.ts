@@ -3,7 +3,7 @@ import type { Clock } from "../../base/clock.ts";
 
 const REPEAT_MS = 30_000;
 
-/** Logs a lasting state when it changes, and otherwise now and then. */
+/** Logs a persistent warning when its text changes, and otherwise repeats it at intervals. */
 export class RepeatingLog {
   readonly #log: Logger;
   readonly #clock: Clock;
@@ -14,7 +14,7 @@ export class RepeatingLog {
     this.#clock = clock;
   }
 
-  /** The text "" is not logged. */
+  /** Logs `text` if it has changed or `repeatMs` has passed. An empty text only clears the warning. */
   warn(text: string, repeatMs: number = REPEAT_MS): void {
     const atMs = this.#clock.nowMs();
     if (text === this.#last.text && atMs < this.#last.atMs + repeatMs) return;

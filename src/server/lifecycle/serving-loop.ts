@@ -1,6 +1,6 @@
 /**
- * Asks `decide` again and again while a member serves. A step that needs the files ends the process, and the next start takes it. As long as
- * a member follows a leader, it asks nobody: the leader does.
+ * Calls `decide` periodically while a member serves. A step that changes the data files ends the process, and is
+ * carried out at the next start. A follower that has a leader sends no surveys: the leader does.
  */
 import { sendClaim } from "../../api/peer/peer-check.ts";
 import { assert, defined } from "../../base/assert.ts";
@@ -39,7 +39,10 @@ import { saveMark } from "./steps/marking.ts";
 const POLL_MS = 1000;
 const LEADER_SURVEY_MS = 5000;
 const STATUS_TIMEOUT_MS = 1000;
-/** A watch can die unnoticed. The leader must still see a smaller size within the 20 s for which the leaving members stay. */
+/**
+ * The maximum age of the cached platform state, because a watch can fail silently. The leader must see a scale-down
+ * within the 20 s for which departing members wait.
+ */
 const LEADER_VIEW_MS = 10_000;
 const FOLLOWER_VIEW_MS = 60_000;
 
@@ -48,7 +51,7 @@ export class ServingLoop implements MemberSupervision {
   readonly #node: Node;
   readonly #place: Place;
   readonly #observer: Observer;
-  /** null: the intent is manual. */
+  /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: Resizer | null;
   readonly #log: RepeatingLog;
   #local: OwnFiles;
@@ -57,7 +60,7 @@ export class ServingLoop implements MemberSupervision {
   constructor(server: ServerProcess, local: OwnFiles, { files, node, members }: ServingParts) {
     const { options, callers, incidents } = server;
     const { intent, stateDirectory } = options;
-    // A repair may have found what the damaged files did not tell.
+    // Take the identity from the opened files, because a repair may have recovered fields that `local` lacks.
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#server = server;
     this.#node = node;
@@ -79,7 +82,10 @@ export class ServingLoop implements MemberSupervision {
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
   }
 
-  /** The only voter leads as soon as it runs, and only its log has shown that it is one. */
+  /**
+   * Decides once more before a sole voter or a copy starts. Only the opened log reveals these cases, and a sole voter
+   * would lead at once.
+   */
   async prepare(): Promise<void> {
     const { options, system, log } = this.#server;
     if (options.intent.kind === "manual") return;
@@ -120,7 +126,7 @@ export class ServingLoop implements MemberSupervision {
     const { clock } = this.#server.system;
     const own = this.#holder();
     const isForced = this.#local.formerClusters.length > 0;
-    // A rival, or the cluster that an old copy was taken from, is at addresses that the log does not have.
+    // Also ask addresses outside the membership, where a rival cluster or the origin of an old copy would run.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
     const isDue = clock.nowMs() >= this.#surveyAtMs || (looksFurther && isOnlyVoter(own));
     const asksPeers = own.leaderId === null || (isLeading(own) && isDue);
@@ -143,7 +149,10 @@ export class ServingLoop implements MemberSupervision {
     });
   }
 
-  /** Claims any other server at the address of a member (facts/callers.ts). Returns true for one that has replaced this cluster. */
+  /**
+   * Sends a Claim if a different server answers at a member's address (facts/callers.ts). Returns whether its cluster
+   * has replaced this one.
+   */
   #answered(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#local;
     if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
@@ -159,7 +168,10 @@ export class ServingLoop implements MemberSupervision {
     return false;
   }
 
-  /** Resolves to why the process must start again; null if it need not. Rejects if a member with a manual intent must end. */
+  /**
+   * Carries out a decision. Resolves to why the process must start again; null if it need not. Rejects if a member with
+   * a manual intent must end.
+   */
   async #take({ step, facts }: Decision): Promise<string | null> {
     const { gate, options, incidents } = this.#server;
     switch (step.kind) {
@@ -239,7 +251,10 @@ export class ServingLoop implements MemberSupervision {
   }
 }
 
-/** A member without a leader may carry out an order, so it needs the present view. */
+/**
+ * Returns how old the cached platform state may be. A leaderless member needs it fresh, because it may carry out a
+ * recovery order.
+ */
 function maxViewAgeMs(own: Holder): number {
   if (own.leaderId === null) return 0;
   return isLeading(own) ? LEADER_VIEW_MS : FOLLOWER_VIEW_MS;

@@ -1,4 +1,4 @@
-/** A member's process before it serves: its ports, what it answers there, and its parts for the id that it has so far. */
+/** A member's process before it serves: its ports, its answers to peers, and the components for its provisional id. */
 import type { ServerStatus } from "../../../proto/raft.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -29,11 +29,14 @@ export class StartingMember {
   /** The addresses under which a cluster may list the member. */
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
-  /** Release 0.5 finds the end of a waiting member's log only in its files. Its survivor must see that of a member which is named as lost. */
+  /**
+   * Whether peers may read this member's files. A survivor of release 0.5 has no other way to find the log end of a
+   * member named as lost.
+   */
   suppliesFiles = false;
   #id: MemberId;
   #process: ServerProcess | null = null;
-  /** null: a step has the ports, or they are closed. */
+  /** The state reported to peers; null while a step uses the ports, or they are closed. */
   #presence: Presence | null = null;
   #why = "it is looking for its cluster";
 
@@ -46,19 +49,22 @@ export class StartingMember {
     this.#id = firstIdOf(intent);
   }
 
-  /** Without an id, returns the parts for the last one. A member that joins learns its id from the cluster. */
+  /**
+   * Returns the process's components, and recreates them if the id has changed: a joining member learns its id from the
+   * cluster.
+   */
   process(id: MemberId = this.#id): ServerProcess {
     if (this.#process === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
       this.#process = newProcess({ ...this.options, id }, this.ports, this.callers);
-      // With an expired certificate, a start may wait for other members without end.
+      // Watch for renewed certificates already: with an expired one, the start could wait for peers for ever.
       this.unwatchCertificates = this.#process.certificates.start();
     }
     return this.#process;
   }
 
-  /** Drops the parts that a failed start has used. */
+  /** Discards the components of a failed start, so that `process` creates new ones. */
   forgetProcess(): void {
     this.#process = null;
   }
@@ -73,7 +79,7 @@ export class StartingMember {
     return { ...this.process(id), ...listening, fs: reserve.backing(fs), stateDirectory, id };
   }
 
-  /** Opens the ports unless they are open. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
+  /** Reports `presence` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
   async answerAs(presence: Presence, further: PeerHandlers, why: string = this.#why): Promise<void> {
     const wasAnswering = this.#presence !== null;
     this.#presence = presence;
@@ -116,7 +122,10 @@ export class StartingMember {
     return this.#presence === null ? "is starting" : `waits: ${this.#why}`;
   }
 
-  /** Only a member that counts as lost for an order has a status. */
+  /**
+   * Answers Status only without usable files, because peers take a status without a cluster id to mean that the files
+   * are lost.
+   */
   #status(): Partial<ServerStatus> {
     const kind = this.#presence?.kind;
     if (kind !== "empty" && kind !== "stopped")
@@ -126,7 +135,7 @@ export class StartingMember {
   }
 }
 
-/** Returns the id that the member has if it begins a cluster. */
+/** Returns the id that the member gets if it bootstraps a cluster. */
 export function firstIdOf(intent: Intent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
   return intent.id ?? (intent.creation?.kind === "bootstrap" ? intent.creation.id : 0);

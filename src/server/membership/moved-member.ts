@@ -17,7 +17,7 @@ import { probe, callOnce } from "../../net/probe.ts";
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 1000;
 
-/** Resolves when `stop` is aborted. */
+/** Reports this member's unlisted peer URL to the others, until `stop` is aborted. */
 export async function reportMove(
   clock: Clock,
   authenticator: Authenticator,
@@ -26,7 +26,10 @@ export async function reportMove(
   clusterId: string,
   stop: AbortSignal,
 ): Promise<void> {
-  /** The listed address, if this member has answered there. It may be the original, and this process a copy: own-address.ts ends that. */
+  /**
+   * The listed address, once a server with this id has answered there. If that is another process, own-address.ts stops
+   * this one.
+   */
   let answeredAt: string | null = null;
   let hasWarned = false;
   for (; !stop.aborted; await nextPoll(clock, INTERVAL_MS)) {
@@ -47,7 +50,7 @@ export async function reportMove(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    // Earlier releases refuse this request, because it has no member name.
+    // The request has no member name, so earlier releases refuse it.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
       callOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),
@@ -55,7 +58,7 @@ export async function reportMove(
   }
 }
 
-/** Returns null if one of the member's own URLs is listed, or none can be called from where the listed ones are. */
+/** Returns the own URL to report. Returns null if one is already listed, or peers could reach none. */
 function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): ServerUrl | null {
   if (own.some((url) => listed.map(formatAddress).includes(formatAddress(url)))) return null;
   const isLocal = listed.some(({ host }) => isLoopback(host));

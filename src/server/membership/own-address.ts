@@ -1,4 +1,4 @@
-/** Checks that a member is the process which responds at its listed address. The listed address wins over any other (P19). */
+/** Checks that a member is the process which responds at its listed address. The listed address wins over any other (rule P19). */
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, answersOf } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
@@ -38,13 +38,16 @@ interface ListedMember {
 /** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the IP address of another member. */
 export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): Promise<void> {
   const { clock, node, addresses, authenticator, clusterId, processId } = member;
-  /** While this process listens there, no other one can. */
+  /**
+   * The address at which this process has reached itself. It needs no further check, because no other process can
+   * listen there.
+   */
   let confirmed: string | null = null;
   let warnedOf: MemberId | null = null;
   for (; !stop.aborted; await pause(clock, confirmed === null ? POLL_MS : 10 * POLL_MS)) {
     const { id, configuration } = node.status();
     const self = memberOf(configuration, id);
-    // A copy of a cluster of one disturbs no other member.
+    // Skip a cluster of one, where a duplicate disturbs no other member.
     if (self === null || configuration.length === 1 || addresses.reached(self) === confirmed) continue;
     const address = addresses.reached(self);
     const found = await statusAt(member, self);
@@ -86,7 +89,10 @@ async function ownerOfAddress(
   return isGiven ? null : owner;
 }
 
-/** Throws RaftKvError unless a name is involved, which is stale for a while after every move (N2). */
+/**
+ * Reports that this process runs at another member's address. Throws for IP addresses, but only warns for host names,
+ * because DNS may be stale.
+ */
 function reportSwap({ addresses, authenticator, log }: ListedMember, self: Member, owner: Member): void {
   const found =
     `this process has the files of server ${self.id}, but runs at ${addresses.advertised(owner)}, the address of server ${owner.id}. ` +

@@ -1,4 +1,7 @@
-/** Brings a cluster with --auto-join to its wanted size. The leader changes the members, and keeps the record. Each member gates its clients. */
+/**
+ * Scales an --auto-join cluster to its desired size. The leader changes the membership and updates the cluster record.
+ * Each member refuses clients while it joins or leaves.
+ */
 import { reserveId } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
@@ -13,16 +16,22 @@ import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type Want
 import { readInTime } from "../lifecycle/facts/observer.ts";
 import type { Mark, OwnFiles, Survey } from "../lifecycle/model/facts.ts";
 
-/** Each round polls the platform. */
+/** The interval between two reads of the platform's desired size. */
 const PLATFORM_POLL_MS = 2000;
-/** While the member joins or leaves. */
+/** The shorter poll interval while the member joins or leaves. */
 const BUSY_POLL_MS = 500;
 const STATUS_TIMEOUT_MS = 1000;
-/** Kubernetes kills a pod 30 s after SIGTERM. */
+/** How long a departing member waits for its removal after SIGTERM. Kubernetes kills the pod after 30 s. */
 const STAY_MS = 20_000;
-/** A removed member learns of no further commit. So it gets this time to see the size, and to answer its calls in flight. */
+/**
+ * Removal is delayed by this time, so that the member can finish its in-flight calls. Once removed, it learns of no
+ * further commit.
+ */
 const DRAIN_MS = 3000;
-/** Under load, a learner is always a little behind. The core checks its pace before the promotion (M5). */
+/**
+ * A learner within this many entries counts as caught up, because under load it always lags. Raft checks its pace again
+ * before promotion.
+ */
 const LAG_ENTRIES = 4096;
 
 const ADVICE_MS = 20_000;
@@ -42,15 +51,15 @@ export class Resizer {
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
   #own: Mark;
-  /** Each opens the gate for clients; null: it is not closed for that reason. */
+  /** These two functions reopen the client gate after joining or leaving; null if it was not closed for that reason. */
   #endNew: (() => void) | null = null;
   #endLeaving: (() => void) | null = null;
-  /** The last one that could be read. */
+  /** The last desired size read from the platform, and when it was first seen. */
   #size: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
   #adviseAtMs: number | null = null;
 
-  /** Closes the gate of a new member. */
+  /** Closes the client gate if the member has never served. */
   constructor(
     server: ServerProcess,
     autoJoin: AutoJoin,
@@ -71,13 +80,16 @@ export class Resizer {
     server.gate.servesAsLearner = autoJoin.platform !== null;
   }
 
-  /** How often `update` is to be called; null: it does not matter. */
+  /** How often the caller should call `update`; null for the default interval. */
   get pollMs(): number | null {
     if (this.#own.standing === "new" || this.#endLeaving !== null) return BUSY_POLL_MS;
     return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
   }
 
-  /** Rejects with RaftKvError. */
+  /**
+   * Applies the platform's desired size: resizes the cluster if this member leads, and updates the client gate. Rejects
+   * with RaftKvError.
+   */
   async update({ view, failure }: Pick<Survey, "view" | "failure">): Promise<void> {
     this.#noteSize(view, failure);
     if (this.#node.status().role === "leader") {
@@ -139,7 +151,10 @@ export class Resizer {
     return this.#autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
   }
 
-  /** Only a majority shows that these files are the cluster, and not a volume that was left behind. */
+  /**
+   * Recreates a missing cluster record, after a majority has confirmed that this is the live cluster and not a leftover
+   * volume.
+   */
   async #restoreRecord(): Promise<void> {
     const { clusterId } = this.#own;
     if ((await this.#node.read()).kind !== "ready") return;
@@ -152,8 +167,8 @@ export class Resizer {
   }
 
   /**
-   * Resolves to whether the record shows that the cluster has several voters (M11). The second one is committed only when the disk of
-   * the first has that entry, so the record never stops a true lone voter.
+   * Notes in the cluster record that there are several voters, and resolves to whether it says so. Only a committed
+   * change is noted, which the first voter has on disk, so the record never stops a genuine sole voter.
    */
   async #recordGrowth(view: PlatformView | null): Promise<boolean> {
     const { platform } = this.#autoJoin;
@@ -189,7 +204,7 @@ export class Resizer {
     this.#server.log.warn(TOO_FEW_VOTERS, { joined: this.#members.list().map(({ address }) => address) });
   }
 
-  /** Makes the next change, and resolves to whether it has. */
+  /** Makes the next membership change or leadership transfer. Resolves to whether it made one. */
   async #resize(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
     const listed = this.#listed();
@@ -208,7 +223,7 @@ export class Resizer {
     });
     const view = await this.#readView();
     const change = nextResize(members, id, this.#sizeOf(view));
-    // From three voters on, the others can acknowledge writes without the first.
+    // Record the growth before the third voter, because the others can then acknowledge writes without the first.
     const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
     if (addsThird && !(await this.#recordGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;

@@ -1,19 +1,24 @@
-/** Decides how a cluster with --auto-join gets its wanted size, one change at a time (M9). Pure. */
+/**
+ * Decides how an --auto-join cluster reaches its desired size, one change at a time (rule M9).
+ *
+ * Example: five healthy voters, 0 to 4, are scaled to 3 while 4 leads. It transfers leadership to 0, which removes 4
+ * and then 3.
+ */
 import { MIN_VOTERS } from "../../health/advice.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 export interface SizedMember {
   readonly id: MemberId;
-  /** null: the platform has not started it, so it is never removed. */
+  /** The member's pod ordinal; null if the platform did not start it, in which case it is never removed. */
   readonly ordinal: number | null;
   readonly voter: boolean;
-  /** Whether it is to get a vote without a command. */
+  /** Whether the member is promoted automatically. */
   readonly isSelfJoined: boolean;
-  /** Whether it responds, and could vote. */
+  /** Whether the member responds, and is up to date enough to vote. */
   readonly isCaughtUp: boolean;
 }
 
-/** Infinity: there is no platform, so every member is wanted. null: the platform does not answer. */
+/** The desired number of members: Infinity without a platform, and null if the platform does not respond. */
 export type WantedSize = number | null;
 
 export interface Resize {
@@ -42,11 +47,12 @@ export function nextResize(
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isUnwanted(member, size));
   const [first, second] = staying.filter(({ voter, isSelfJoined }) => !voter && isSelfJoined);
-  // Two voters tolerate no loss, so a cluster gets there only on its way to three, and then goes on at any size.
+  // Two voters tolerate no failure, so a second one is promoted only if a third is ready. The third then follows at any
+  // desired size.
   const mayGrow = size !== null && size > 0 && (voters.length > 1 || second !== undefined);
   if (first !== undefined && (mayGrow || voters.length === 2)) return { kind: "promote", id: first.id };
 
-  // A member that is down goes first: without a running one, the rest might have no majority.
+  // Remove members that are down first, because removing a running one could cost the majority.
   const [surplus] = members
     .filter((member) => isSurplus(member, size) && (!member.voter || voters.length > MIN_VOTERS))
     .toSorted((a, b) => Number(a.isCaughtUp) - Number(b.isCaughtUp) || (b.ordinal ?? 0) - (a.ordinal ?? 0));
@@ -56,7 +62,7 @@ export function nextResize(
   return successor === undefined ? null : { kind: "transfer", id: successor.id };
 }
 
-/** Returns whether a new member may begin to serve clients: its writes are then on as many disks as the size promises (M10). */
+/** Returns whether a new member may begin to serve clients: its writes are then on as many disks as the size promises. */
 export function mayOpen(isVoter: boolean, voters: number, size: WantedSize): boolean {
   if (size === Infinity || (isVoter && voters >= MIN_VOTERS)) return true;
   return size !== null && size > 0 && size < MIN_VOTERS && (isVoter || voters === 1);

@@ -22,7 +22,10 @@ const STAYS_CLOSED =
   "with --require-auth, clients are refused while authentication is disabled. For a cluster with data, " +
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
-/** Kept, restored and followed data bring their own users, or none. Call it before the ports open. */
+/**
+ * Implements --require-auth: refuses clients while authentication is disabled, as it may be in existing, restored or
+ * standby data. Call it before the ports open.
+ */
 export function closeWithoutAuth(
   { options, gate, log }: ServerProcess,
   { machine, onApplied }: Engine,
@@ -42,7 +45,7 @@ export function closeWithoutAuth(
   onApplied(update);
 }
 
-/** Refuses clients while a step is left. Call it before the ports open. */
+/** Refuses clients until the user root is set up. Call it before the ports open. */
 export function closeUntilRoot({ options, gate }: ServerProcess, { machine, onApplied }: Engine): void {
   if (options.rootPassword === null || nextStep(machine) === null) return;
   const open = gate.close("a new cluster serves when it has the user root");
@@ -51,7 +54,7 @@ export function closeUntilRoot({ options, gate }: ServerProcess, { machine, onAp
   });
 }
 
-/** Returns null if the steps are done, or the cluster has been used without them. */
+/** Returns the next step in setting up root; null if that is done, or the cluster was already used without it. */
 function nextStep({ auth, revision, clusterInfo }: StateReader): "addUser" | "grantRole" | "enable" | null {
   if (auth.isEnabled || revision > 1 || clusterInfo.standby !== null) return null;
   if (auth.isInitial) return "addUser";
@@ -59,7 +62,7 @@ function nextStep({ auth, revision, clusterInfo }: StateReader): "addUser" | "gr
   return auth.revision === 3 && auth.isRoot(ROOT) ? "enable" : null;
 }
 
-/** Resolves when no step is left, or `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
+/** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
 export async function addRoot(
   { options, system, log }: ServerProcess,
   { node, machine }: Engine,
@@ -75,7 +78,7 @@ export async function addRoot(
     return { kind, user: ROOT, passwordHash: await passwords.hash(rootPassword) };
   };
   for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, POLL_MS)) {
-    // A member that is behind would take an old cluster for a new one.
+    // Catch up first, or a lagging member would take an old cluster for a new one.
     if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextStep(machine);
     if (step === null) return log.warn(options.requiresAuth ? STAYS_CLOSED : STAYS_OPEN);

@@ -1,6 +1,6 @@
 /**
  * A member that was down or cut off may have missed AuthEnable, or the revocation of a right. Catching up needs a leader, and can take
- * minutes. Until then, the member asks the other members for their users, and checks its clients against the newest (B12).
+ * minutes. Until then, the member asks the other members for their users, and checks its clients against the newest (rule B12).
  *
  * These users stay in memory: after a majority was rolled back, they may be from a history that the log never reaches.
  */
@@ -16,14 +16,17 @@ import { othersOf } from "../peer-watch.ts";
 import type { Services } from "../services.ts";
 import { decodeUsers } from "../lifecycle/steps/first-users.ts";
 
-/** After a start, a member whose peers are silent holds the calls of clients for so long. */
+/** The timeout for a peer's answer, and so the longest that unreachable peers delay clients after a start. */
 const ANSWER_MS = 2000;
 const POLL_MS = 500;
 const LEADER_POLL_MS = 50;
 
 interface Answer {
   readonly isLeader: boolean;
-  /** null: the member has none that could be newer. "withheld": authentication is enabled, but this member cannot prove who it is. */
+  /**
+   * The peer's users; null if they cannot be newer, and "withheld" if the peer has authentication enabled but does not
+   * trust this member.
+   */
   readonly users: AuthState | "withheld" | null;
 }
 
@@ -36,7 +39,7 @@ export class UsersWatch {
   readonly #asked = Promise.withResolvers<boolean>();
   readonly #reported = new Map<MemberId, Answer["users"]>();
   #isBorrowing = false;
-  /** Has authentication enabled, and accepts no token. */
+  /** An authentication state that rejects every client, used while a peer withholds its users. */
   #noUsers: AuthState | null = null;
 
   constructor(server: ServerProcess, { node, machine }: Engine, services: Services, clusterId: string) {
@@ -47,7 +50,7 @@ export class UsersWatch {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves to true when the member has learned what it can at its start, or to false if it stops before that. */
+  /** Resolves to true once the peers have been asked for their users at startup, or to false if the member stops first. */
   get asked(): Promise<boolean> {
     return this.#asked.promise;
   }
@@ -68,7 +71,7 @@ export class UsersWatch {
     this.#keepAsking(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await nextPoll(this.#server.system.clock, LEADER_POLL_MS);
-    // A member that stops still answers calls.
+    // Keep the peers' users during shutdown, because the member still answers calls.
     if (stop.aborted) return;
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
@@ -88,7 +91,7 @@ export class UsersWatch {
       if (answer === null || stop.aborted) return;
       this.#reported.set(member.id, answer.users);
       this.#borrow();
-      // A follower without authentication may have missed AuthEnable, too.
+      // Trust "authentication is disabled" at once only from the leader: a follower may have missed AuthEnable too.
       if (answer.isLeader || this.#services.users.auth.isEnabled) this.#asked.resolve(true);
     };
     for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {
@@ -97,7 +100,7 @@ export class UsersWatch {
     }
   }
 
-  /** Resolves to null if a server of another cluster has the member's address. Rejects with RaftKvError. */
+  /** Asks a peer for its users. Resolves to null if a server of another cluster answers. Rejects with RaftKvError. */
   async #ask(member: Member): Promise<Answer | null> {
     const address = this.#server.addresses.reached(member);
     const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.asServer);
@@ -108,7 +111,7 @@ export class UsersWatch {
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
     if (check.users !== "") return { isLeader, users: decodeUsers(check.users, address) };
-    // A member that is behind may have missed AuthDisable.
+    // Ignore `authEnabled` from a peer that is not ahead: it may have missed AuthDisable.
     const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
     return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
   }

@@ -14,14 +14,14 @@ import { ACCEPTED_LOSS } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
-/** Returns null for what members do by themselves. */
+/** Returns the journal event for a command; null for automatic changes. */
 export function changeEvent(
   command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   members: Pick<Members, "serverIdOf">,
 ): NewEvent | null {
   if (command.kind === "auth") return authEvent(command.change);
   if (command.kind === "clusterInfo") return infoEvent(command, members);
-  // The leader's own compactions have no routing ids.
+  // Skip automatic compactions, which the leader proposes without routing ids.
   if (command.routed === null) return null;
   return {
     kind: "compacted",
@@ -63,7 +63,10 @@ function authText(change: AuthChange): string {
   }
 }
 
-/** Returns null for what members publish about themselves. */
+/**
+ * Returns the journal event for a change of cluster metadata; null for standby updates and what members publish about
+ * themselves.
+ */
 function infoEvent(
   { change, author }: ClusterInfoCommand & CommandStamp,
   members: Pick<Members, "serverIdOf">,
@@ -113,7 +116,7 @@ function infoEvent(
 /** An event, and the kind of request that leads to it. */
 export type MemberChange = readonly [ConfigurationChange["kind"], NewEvent & { readonly member: MemberId }];
 
-/** Returns null if the configurations are equal. They differ in at most one member. */
+/** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
 export function memberChange(before: Configuration, after: Configuration): MemberChange | null {
   for (const { id: member, address, voter, incarnation } of after) {
     const earlier = memberOf(before, member);

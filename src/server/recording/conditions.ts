@@ -6,9 +6,12 @@ import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
 export const LOOK_MS = 500;
-/** Of the time of day, and of the time between two looks. */
+/** The smallest clock jump or process pause that is recorded. */
 const MIN_JUMP_MS = 2000;
-/** A full disk has space for a moment whenever a file is deleted, and an agent needs seconds to find a new leader. */
+/**
+ * How long a state must last to be recorded: a full disk has space briefly after each deletion, and a backup agent
+ * needs seconds to find a new leader.
+ */
 const SETTLE_MS = 5000;
 
 export class ConditionRecorder {
@@ -17,7 +20,7 @@ export class ConditionRecorder {
   #timeOfDayMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #fullAtMs: number | null = null;
-  /** By the name of the archive. `sinceMs` is Infinity when the journal has the state. */
+  /** The last seen state of each archive, by name. `sinceMs` is Infinity once it is in the journal. */
   readonly #archives = new Map<string, { readonly cause: string; sinceMs: number }>();
 
   constructor(parts: RecordingParts) {
@@ -45,7 +48,7 @@ export class ConditionRecorder {
     }
   }
 
-  /** With `isLast`, nothing is left to settle. */
+  /** Records changes since the last poll. With `isLast`, at shutdown, free disk space is recorded without the usual delay. */
   look(isLast: boolean = false): void {
     const { node, journal, clock } = this.#parts;
     const { diskFull, role } = node.status();
@@ -72,7 +75,7 @@ export class ConditionRecorder {
     const jumpMs = timeOfDayMs - this.#timeOfDayMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_JUMP_MS) {
       const text = `had its clock jump ${spanText(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
-      // The time before the jump, so that a jump into the past stays in the range that is asked for.
+      // Date the event before the jump, so that a jump into the past still falls within a query's time range.
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }
@@ -93,7 +96,7 @@ export class ConditionRecorder {
     if (seen?.cause !== cause)
       return void this.#archives.set(archive.name, { cause, sinceMs: clock.nowMs() });
     if (clock.nowMs() - seen.sinceMs < SETTLE_MS) return;
-    // An earlier leader may have recorded it.
+    // Skip the event if an earlier leader has already recorded this state.
     if (journal.events.findLast((event) => event.text.startsWith(`${subject} `))?.cause !== cause)
       journal.record({
         kind: cause === "" ? "backupHealthy" : "backupFailing",

@@ -7,7 +7,7 @@ import type { System } from "../system.ts";
 import type { ClaimArgs, JournalEvent, Vitals } from "../../../proto/raft.ts";
 
 const DAY_MS = 86_400_000;
-/** A running cluster repeats its claim every five seconds. */
+/** How long another cluster's claim on this address is reported. A running cluster repeats it every five seconds. */
 const CLAIM_LASTS_MS = 15_000;
 
 const UNDONE_TEXTS = {
@@ -19,23 +19,23 @@ type UndoneCause = keyof typeof UNDONE_TEXTS;
 
 const LOSSY_STARTS: ReadonlySet<string> = new Set(["replacedCluster", "restored", "startedFromCopy"]);
 
-/** See `setAsideWrites` and `lostEnds` in Vitals. */
+/** A set-aside directory that needs an operator: it may have writes that the cluster lacks, or shows that a log lost its end. */
 export interface KeptDirectory {
   readonly path: string;
   readonly kind: "writes" | "lostEnd";
 }
 
 export class Incidents {
-  /** Set by set-aside-keeper.ts. */
+  /** Lists the set-aside directories that need an operator. set-aside-keeper.ts installs it. */
   keptDirectories: () => readonly KeptDirectory[] = () => [];
-  /** See Vitals. null: the member has no --auto-join. */
+  /** What the operator should do about a missing leader; null without --auto-join. */
   recoveryAdvice: string | null = null;
-  /** See Vitals. "": there is none. */
+  /** The last recovery order that this member has invalidated; "" if there is none. */
   refusedOrder = "";
   forceMark = "";
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
-  /** Times of day, since the last clean stop. */
+  /** The wall-clock times of the crashes since the last clean stop. */
   #crashesMs: readonly number[] = [];
   #undone: { readonly cause: UndoneCause; readonly atMs: number } | null = null;
   #claim: (Pick<Vitals, "claimedBy" | "claimedAt" | "hasRival"> & { readonly atMs: number }) | null = null;
@@ -46,7 +46,7 @@ export class Incidents {
     this.#system = system;
   }
 
-  /** Call it when the journal has the earlier runs. */
+  /** Loads past crashes and lossy starts from the journal. Call it once the journal's file has been read. */
   recall(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
     this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));
@@ -56,7 +56,7 @@ export class Incidents {
       .map(({ timeMs }) => timeMs);
   }
 
-  /** Records that the member has the data of the others, and not what the operator has given it. */
+  /** Records that a restore had no effect, because the member has rejoined its running cluster instead. */
   restoreUndone(cause: UndoneCause): void {
     this.#undone = { cause, atMs: this.#system.clock.nowMs() };
     this.#journal.record({ kind: "restoreUndone", cause, text: UNDONE_TEXTS[cause] });

@@ -9,9 +9,9 @@ import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 
-/** Members are seldom started at the same moment. */
+/** How long a start without a leader goes unrecorded, because members seldom start at the same moment. */
 const START_PATIENCE_MS = 10_000;
-/** A member that a new leader never reaches went silent before the election, and is listed before it. */
+/** A member that a new leader never reaches failed before the election, so its event is dated this much earlier. */
 const BEFORE_ELECTION_MS = 10;
 const PRESENCE_KINDS: ReadonlySet<string> = new Set([
   "unreachable",
@@ -27,7 +27,7 @@ export interface RecordingParts {
   readonly audit: Audit;
   readonly clock: Clock;
   readonly timeOfDay: () => number;
-  /** A silence or an election that ends sooner is no outage. */
+  /** How long a member must be unreachable, or leaderless, before that counts as an outage. */
   readonly patienceMs: number;
   /** Resolves to the other voters that do not answer now. */
   readonly absentVoters: () => Promise<readonly MemberId[]>;
@@ -36,23 +36,23 @@ export interface RecordingParts {
 /** How this member has lost its leader, or its leadership. */
 interface Loss {
   cause: ElectionCause;
-  /** The last contact. */
+  /** The time of the last contact with the leader. */
   readonly atMs: number;
-  /** When it becomes an event; Infinity after that. */
+  /** When the loss is to be recorded in the journal; Infinity once it has been. */
   dueMs: number;
   event?: JournalEvent;
 }
 
 export class LeadershipRecorder {
-  /** The stop explains what follows it. */
+  /** Set at shutdown, to suppress the events that the shutdown itself causes. */
   isStopping = false;
   readonly #parts: RecordingParts;
-  /** The last one that this member knew. */
+  /** The last leader that this member knew. */
   #leader: { readonly id: MemberId; readonly term: Term } | null = null;
   #loss: Loss | null;
-  /** Of this member, with the former leader if that went silent. */
+  /** When this member was last elected, and since when the former leader was unreachable, if it was. */
   #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
-  /** Whether each follower was silent at the last look. */
+  /** Whether each follower was unreachable at the last poll. */
   readonly #isSilent = new Map<MemberId, boolean>();
 
   constructor(parts: RecordingParts) {
@@ -67,7 +67,7 @@ export class LeadershipRecorder {
         return this.#lose("gone");
       case "becamePreCandidate":
         return this.#lose("silent");
-      // Only a transfer has no pre-vote.
+      // A pre-vote would already have set the cause, and only a leadership transfer skips the pre-vote.
       case "becameCandidate":
         return this.#lose("transfer");
       case "becameFollower":
@@ -89,7 +89,7 @@ export class LeadershipRecorder {
     const { role, leaderId, configuration } = node.status();
     if (role === "leader") return this.#lookAtFollowers();
     if (leaderId !== null || configuration.length === 0) return;
-    // A member that cannot stand for election forgets its leader without an event.
+    // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
     this.#lose("silent");
     if (this.#loss === null || clock.nowMs() < this.#loss.dueMs) return;
     this.#recordGone();
@@ -104,7 +104,10 @@ export class LeadershipRecorder {
     if (this.#loss.cause !== "start") void this.#recordAbsent(this.#loss.event);
   }
 
-  /** No leader is left to notice the failure that costs the majority. The merge drops these events if this member was cut off instead. */
+  /**
+   * Records the unreachable voters when there is no leader to do so. Merging the journals drops these events if this
+   * member was the one cut off.
+   */
   async #recordAbsent({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
     const { journal, absentVoters } = this.#parts;
     for (const member of await absentVoters()) {
@@ -140,7 +143,7 @@ export class LeadershipRecorder {
     if (this.#loss?.dueMs === Infinity) {
       const text = `has a leader again, after ${spanText(clock.nowMs() - this.#loss.atMs)}`;
       journal.record({ kind: "leaderFound", text });
-      // No majority could be told at the time.
+      // Send the "noLeader" event to the peers again, because no majority was reachable when it happened.
       if (this.#loss.event !== undefined) journal.share(this.#loss.event);
     } else if (term !== this.#leader?.term) this.#recordGone();
     [this.#leader, this.#loss] = [{ id, term }, null];
@@ -201,7 +204,7 @@ export class LeadershipRecorder {
       if (silentMs === Infinity || (!isSilent && !hasReplied) || isSilent === this.#isSilent.get(member))
         continue;
       this.#isSilent.set(member, isSilent);
-      // An earlier leader may have recorded it.
+      // Skip the event if an earlier leader has already recorded this state.
       if (isSilent === this.#isKnownAbsent(member)) continue;
       if (isSilent) {
         const atMs = hasReplied ? nowMs - silentMs : election.silent.get(member);

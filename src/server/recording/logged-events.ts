@@ -1,4 +1,4 @@
-/** Makes events of a member's warnings and errors, so that the journal also has those for which no kind was foreseen. */
+/** Copies a member's logged warnings and errors into its event journal, including those without an event kind of their own. */
 import type { Journal } from "../../api/journal/journal.ts";
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import { fieldsText, type LogFields } from "../../base/observability/log-line.ts";

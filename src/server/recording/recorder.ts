@@ -27,7 +27,7 @@ import type { JournalEvent } from "../../../proto/raft.ts";
 const LAST_SHARE_MS = 200;
 const PROBE_TIMEOUT_MS = 1000;
 const SHARE_TIMEOUT_MS = 2000;
-/** Further events stay in this member's journal only. */
+/** The limit on events being sent to peers at once. Further events stay in this member's journal only. */
 const MAX_SHARES_IN_FLIGHT = 16;
 const RUN_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
@@ -36,12 +36,12 @@ export class Recorder {
   readonly #files: MemberFiles;
   readonly #node: Node;
   readonly #shares = new Set<Promise<unknown>>();
-  /** null until the member serves. */
+  /** The recorders that poll; null until the member serves. */
   #running: { readonly leadership: LeadershipRecorder; readonly conditions: ConditionRecorder } | null = null;
   #timer: Timer | null = null;
   #hasEnded = false;
 
-  /** Must exist before the log is replayed, which has the changes that a crash has kept from the journal. */
+  /** Create the recorder before the log is replayed, so that it sees the changes that a crash has kept from the journal. */
   constructor(server: ServerProcess, files: MemberFiles, node: Node, members: Members) {
     [this.#server, this.#files, this.#node] = [server, files, node];
     server.journal.share = (event) => this.#share(event);
@@ -131,17 +131,20 @@ export class Recorder {
     ]);
   }
 
-  /** Every member applies the entry, and makes the same event of it. */
+  /** Records an applied command. The event is not sent to peers, because each derives the same one from the entry. */
   #recordChange(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
     const { journal } = this.#server;
-    // An entry without a time may be years old, unless this member leads.
+    // Skip an entry without a timestamp, which may be years old, unless this member leads in its term.
     if (event === null || (!timeMs && entry.term !== this.#ledTerm())) return;
     const id = this.#idOf(entry, timeMs);
     const kept = journal.keep({ ...event, id, ...(timeMs ? { timeMs } : {}), ...authorFields(author) });
     if (this.#running !== null) journal.log(kept);
   }
 
-  /** Such an entry has no time and no author, so only a leader can record it, or the member that was asked for it. */
+  /**
+   * Records a membership change. Its entry has no time or author, so only the leader or the member that got the request
+   * records it.
+   */
   #recordMembers(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = memberChange(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
@@ -182,7 +185,10 @@ export class Recorder {
   }
 }
 
-/** Returns the event for unused files that a force, an order or a restore has made. Another process may have done that. */
+/**
+ * Returns the event for a first start after a forced cluster, a recovery order or a restore, which another process may
+ * have performed.
+ */
 function beginningOf({ identity, hardState, snapshot, log, committed }: Recovered): NewEvent | null {
   const hasVoted = hardState.votedFor !== null || hardState.currentTerm > (snapshot?.info.position.term ?? 0);
   const hasJoined = identity.members.length === 0 || identity.incarnation !== undefined;
@@ -190,7 +196,7 @@ function beginningOf({ identity, hardState, snapshot, log, committed }: Recovere
   const former = identity.formerClusters?.at(-1);
   if (former !== undefined)
     return { kind: "replacedCluster", text: `began a new cluster in place of cluster ${former}` };
-  // A conversion keeps the attributes of the members, and a restore drops them.
+  // Empty member attributes indicate a restore, because a conversion from etcd keeps them.
   const isRestored = snapshot !== null && snapshot.state.clusterInfo.members.size === 0;
   return isRestored ? { kind: "restored", text: "began with a restored backup" } : null;
 }

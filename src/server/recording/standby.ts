@@ -1,4 +1,4 @@
-/** Describes what has happened to a standby between two looks. */
+/** Derives journal events from the change in a standby's state between two polls. */
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { phaseOf } from "../../health/standby-phase.ts";
 import { costText, holdReasonOf } from "../../health/standby.ts";

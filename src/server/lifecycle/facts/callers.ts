@@ -1,5 +1,5 @@
 /**
- * The clusters that have called this process (P19). The flags of a member may name none of its present peers, so the cluster has to find
+ * The clusters that have called this process (rule P19). The flags of a member may name none of its present peers, so the cluster has to find
  * the member: it sends a Claim to a listed address at which a server without files, or of another cluster, responds.
  */
 import type { ClaimArgs } from "../../../../proto/raft.ts";
@@ -19,17 +19,17 @@ import type { Recipient } from "../../../net/wire/wire.ts";
 import type { Incidents } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
-/** A leader sends a claim every five seconds. Releases before 0.4 send none. */
+/** How long to wait for a Claim after a Raft message. A leader sends one every five seconds; releases before 0.4 send none. */
 const CLAIM_MS = 12_000;
 
 export class Callers {
-  /** Counts the calls that may change a decision. */
+  /** The number of Raft messages and claims received. A change shows that a startup decision may be outdated. */
   count = 0;
   readonly #clock: Clock;
   readonly #resolver: Resolver;
   #call: { readonly clusterId: string; readonly atMs: number } | null = null;
   #claim: ClaimArgs | null = null;
-  /** The last cluster that has said whom its calls are for. */
+  /** The id of the last cluster that has sent a Claim. */
   #claimant: string | null = null;
 
   constructor(clock: Clock, resolver: Resolver) {
@@ -37,14 +37,15 @@ export class Callers {
     this.#resolver = resolver;
   }
 
-  /** The last cluster that has sent Raft's messages; null: none has. */
+  /** The id of the last cluster that has sent a Raft message here; null if none has. */
   get lastCaller(): string | null {
     return this.#call?.clusterId ?? null;
   }
 
   /**
-   * See Recalled. A cluster that a stale name has led here may find its member before it sends a claim (N2), so calls expire. They last
-   * at a single member that restores a backup, because its cluster would not yield to a later claim.
+   * Returns the cluster that has recently sent Raft messages here but no Claim, or null. Calls expire, because a
+   * cluster misled by stale DNS may find its real member and never send a Claim. They do not expire at a single member
+   * that restores a backup, whose new cluster would ignore a later Claim.
    */
   calledBy(intent: Intent): string | null {
     const call = this.#call;
@@ -55,14 +56,14 @@ export class Callers {
     return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_MS ? call.clusterId : null;
   }
 
-  /** Returns the last claim, once. */
+  /** Returns and clears the last claim. */
   takeClaim(): ClaimArgs | null {
     const claim = this.#claim;
     this.#claim = null;
     return claim;
   }
 
-  /** Returns false if the claim is for a host name that this member does not have. A stale name has led it to an IP address that was reused. */
+  /** Records a claim. Returns false if it is for another host name, as when stale DNS points to a reused IP address. */
   accept(claim: ClaimArgs, ownAddresses: readonly string[]): boolean {
     const claimed = memberOf(claim.members, claim.id);
     if (claimed === null || claim.members.length < 2)
@@ -103,7 +104,7 @@ interface ClaimedProcess {
   readonly incidents: Pick<Incidents, "claimed">;
 }
 
-/** Returns what a running member does with a claim from the address `sender`. */
+/** Returns a running member's handler for the Claim RPC. `sender` is the caller's address. */
 export function claimHandler(
   { addresses, callers, log, incidents }: ClaimedProcess,
   identity: Identity,

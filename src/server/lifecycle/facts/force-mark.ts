@@ -2,7 +2,7 @@
  * Lets --force-new-cluster act once.
  *
  * A service manager starts a server with the same flags every time. If the flag acted at each start, it would take the server out of
- * the cluster that has since grown around it. So it acts only if the previous start did not have it (B6). An empty file records that:
+ * the cluster that has since grown around it. So it acts only if the previous start did not have it (rule B6). An empty file records that:
  * it is durable before the server serves, and a start without the flag deletes it.
  *
  * A refusal lasts in the same way, with its reason in that file. A retry would otherwise succeed as soon as the other members are down.
@@ -77,7 +77,7 @@ export class ForceMark {
     await this.#fs.syncDirectory(dirname(this.path));
   }
 
-  /** The caller must hold the lock of the files: a second process that fails is no start. */
+  /** Deletes the mark. The caller must hold the member's lock, so that a second process which fails to start cannot clear it. */
   async clear(): Promise<void> {
     if (!this.#fs.exists(this.path)) return;
     await removeFile(this.#fs, this.path, "noData");

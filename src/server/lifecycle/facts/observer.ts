@@ -30,7 +30,7 @@ import type { Callers } from "./callers.ts";
 import { type SurveyQuery, type Surveyor, takeSurvey } from "./survey.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
-/** A member with files starts and stops without its platform, so it waits only so long for it. */
+/** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
 const PLATFORM_MS = 3000;
 const FRESH: Poll = { maxAgeMs: 0 };
 
@@ -58,17 +58,18 @@ export class Observer {
     this.#ledAtMs = this.#clock.nowMs();
   }
 
-  /** Starts `Facts.waitedMs`, unless it runs. */
+  /** Starts the clock for `Facts.waitedMs`, unless it is already running. */
   beginWaiting(): void {
     this.#waitingSinceMs ??= this.#clock.nowMs();
   }
 
-  /** Resolves to the next step, which is not "survey". */
+  /** Decides the next step, and surveys the peers first if the decision needs that. */
   async decide(local: Local): Promise<Decision> {
     const unasked = this.decideWith(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
-    // The only voter waits a limited time for the record, and a backoff would hide a platform that returns within it.
+    // Bypass the backoff just before serving: a sole voter waits only briefly for the cluster record, and must notice
+    // if the platform returns.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
     const wanted = await this.askWanted(isAboutToServe ? undefined : FRESH);
     return this.decideWith(local, await this.survey(local, wanted));
@@ -87,13 +88,13 @@ export class Observer {
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
       leaderlessMs: nowMs - this.#ledAtMs,
     };
-    // A cluster repeats its claim as long as it holds.
+    // A serving member can forget a claim after one decision, because the other cluster repeats it while it applies.
     if (local.kind === "files" && local.phase === "serving")
       this.#recalled = { ...this.#recalled, claimedAs: null };
     return { step: decide(facts), facts };
   }
 
-  /** Reads the platform, or looks the founders up. */
+  /** Resolves to the desired members: from the platform, or else from the list of initial members. */
   async askWanted(poll?: Poll): Promise<Wanted> {
     const { intent } = this.#options;
     if (intent.kind === "manual") return NOBODY_ASKED;
@@ -106,7 +107,7 @@ export class Observer {
     }
   }
 
-  /** `changes` replace parts of the query of a member that does not serve. */
+  /** Surveys the peers. `changes` overrides the default query, which suits a member that is not serving yet. */
   async survey(
     local: NoFiles | OwnFiles,
     wanted: Wanted,
@@ -115,7 +116,7 @@ export class Observer {
     const { intent } = this.#options;
     const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
-    // On a platform nobody bootstraps, so a member that does not say where it waits is converting the files of etcd.
+    // On a platform there is no joint bootstrap, so an empty peer without `waitingAt` must be converting etcd's files.
     const peers = answers.map((answer): SurveyedPeer => {
       const isConverting = intent.platform !== null && answer.kind === "empty" && !answer.status?.waitingAt;
       return isConverting ? { kind: "starting", hasFiles: true, address: answer.address } : answer;
@@ -157,7 +158,10 @@ export class Observer {
     };
   }
 
-  /** A deposed leader may not know that the member was added, and a removal can be undone until it is committed. */
+  /**
+   * Resolves to whether this member was removed. A majority must confirm it: a deposed leader may not know the member,
+   * and an uncommitted removal can be undone.
+   */
   async #isRemoved(local: OwnFiles, peers: readonly SurveyedPeer[]): Promise<boolean> {
     const cluster = clustersAmong(peers).find(({ clusterId }) => clusterId === local.clusterId);
     const leader = cluster?.members.find(({ address }) => address === cluster.leader);
@@ -187,7 +191,7 @@ export class Observer {
   }
 }
 
-/** Rejects with RaftKvError "unavailable". */
+/** Reads the platform's state. Rejects with RaftKvError "unavailable" on a failure or timeout. */
 export function readInTime(platform: Platform, clock: Clock, poll?: Poll): Promise<PlatformView> {
   const late = Promise.withResolvers<never>();
   const timer = clock.setTimer(PLATFORM_MS, () =>

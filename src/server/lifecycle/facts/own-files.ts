@@ -2,7 +2,7 @@
  * What a member with --auto-join knows about its files, and where it keeps those that it has given up.
  *
  *   raftkv-standing.json          a `Mark`. It counts only for the files that it names
- *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here (P15)
+ *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
  *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
  *
  * Such a directory is laid out as a data directory. Its name ends with ".tmp" until it has all files, so that a start finishes the move.
@@ -48,7 +48,7 @@ function parseMark(bytes: Uint8Array | null): Mark | null {
   }
 }
 
-/** Resolves when the mark is durable. New files are marked before they are created. */
+/** Stores the membership status durably. New files get their status before they are created. */
 export async function markFiles({ fs, stateDirectory }: Place, mark: Mark): Promise<void> {
   const path = `${stateDirectory}/${MARK_FILE}`;
   await makeDirectoryDurably(fs, stateDirectory);
@@ -57,7 +57,10 @@ export async function markFiles({ fs, stateDirectory }: Place, mark: Mark): Prom
   await fs.syncDirectory(stateDirectory);
 }
 
-/** Empties the data directory, and resolves to where its files are then. `own` is null for the remains of an interrupted creation. */
+/**
+ * Moves the member's files into a subdirectory, and resolves to its path. `own` is null for the remains of an
+ * interrupted creation.
+ */
 export async function putAway(place: Place, own: Mark | null): Promise<string> {
   const { fs, stateDirectory } = place;
   const isCovered =
@@ -70,7 +73,7 @@ export async function putAway(place: Place, own: Mark | null): Promise<string> {
   return target;
 }
 
-/** Resolves to a cluster whose files were put away here, with the members that were running then; null if there is none. */
+/** Resolves to a cluster whose files were set aside here, with the members that were running then; null if there is none. */
 export async function earlierCluster({ fs, stateDirectory }: Place): Promise<KnownCluster | null> {
   let clusterId: string | null = null;
   const addresses: string[] = [];
@@ -103,7 +106,7 @@ async function moveAll({ fs, stateDirectory }: Place, target: string): Promise<v
   await makeDirectoryDurably(fs, unfinished);
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
     if (!MEMBER_FILE.test(name) && name !== MARK_FILE) continue;
-    // After a power loss, the file may have both names.
+    // Overwrite the target, because a power loss during an earlier move may have left the file under both names.
     await renameOver(fs, `${stateDirectory}/${name}`, `${unfinished}/${name}`, "verifiedCopy");
     await fs.syncDirectory(unfinished);
     await fs.syncDirectory(stateDirectory);

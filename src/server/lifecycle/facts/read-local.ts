@@ -2,7 +2,7 @@
  * Reads a member's directory with all its marker files. Changes nothing.
  *
  *   raftkv-standing.json      how the files relate to their cluster (own-files.ts)
- *   raftkv-refused-order      the last order that this member has made void, where no record does that
+ *   raftkv-refused-order      the last recovery order that this member has invalidated, if there is no cluster record
  *   server_N.forced           the previous start was told to force a cluster (force-mark.ts)
  *   server_N/damage-found     a running member has found damage
  *   server_N/retired          the member has rejoined with other files
@@ -38,7 +38,10 @@ import { holderOf } from "./survey.ts";
 
 export const REFUSED_ORDER_FILE = "raftkv-refused-order";
 
-/** Reads only small files, unless the state file is damaged. Rejects with RaftKvError if they cannot be read, or are foreign. */
+/**
+ * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
+ * they cannot be read, or are foreign.
+ */
 export async function readLocal(place: Place, intent: Intent): Promise<NoFiles | OwnFiles> {
   const { fs, stateDirectory } = place;
   const isAutomatic = intent.kind === "automatic";
@@ -80,7 +83,7 @@ async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise
   return (decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes)).identity;
 }
 
-/** Reads the whole log, which a manual intent leaves to the repair. */
+/** Recovers the identity when the state file is damaged. That reads the whole log, so a manual intent leaves it to the repair. */
 async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<Identity> {
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
@@ -92,7 +95,10 @@ export async function readText(fs: FileSystem, path: string): Promise<string> {
   return fs.exists(path) ? Buffer.from((await fs.readFile(path)) ?? []).toString() : "";
 }
 
-/** Reads all files as a force would. Rejects with RaftKvError if that fails for another reason than damage. */
+/**
+ * Finds the log's end by reading all files, as --force-new-cluster would. Rejects with RaftKvError for failures other
+ * than damage.
+ */
 export async function examineLog(
   { fs, stateDirectory }: Place,
   { id, condition, phase }: OwnFiles,
@@ -113,7 +119,7 @@ export async function examineLog(
     lastLogTerm: last.term,
     abstains: hardState.abstainsUntil !== null,
     members: configurations[0] ?? [],
-    // The upper bound is enough until the files are open.
+    // The last index is an upper bound of the configuration's index, which is enough until the files are open.
     configurationIndex: last.index,
   });
   const rank = rankOfStopped(stopped);

@@ -1,4 +1,4 @@
-/** Asks the servers at the known addresses what they have, and then the members that those list. Changes nothing. */
+/** Surveys the peers: asks the known addresses for their state, and then the members that the answers list. Changes nothing. */
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { remoteSource } from "../../../api/peer/member-files.ts";
 import { checkPeer } from "../../../api/peer/peer-check.ts";
@@ -24,7 +24,7 @@ import { isStranger } from "../../../net/meant-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { type Holder, type Presence, type SurveyedPeer, bareHolder } from "../model/facts.ts";
 
-/** An attempt that fails sooner was refused. One at a silent port ends after a second. */
+/** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
 const SILENCE_MS = 900;
 
 /** Names under which ReadFile returns a text record: the `Holder` of a member that waits, and the `ForceNotice` of one that is being forced. */
@@ -48,17 +48,18 @@ export interface SurveyQuery {
   readonly members?: Configuration;
   /** The cluster of the caller's files, or the one that it looks for; "": none is known. */
   readonly clusterId: string;
-  /** The caller does not ask itself. */
+  /** The caller's member id, which the survey skips. */
   readonly ownId: MemberId | null;
   readonly ownAddress?: string;
   /** Further addresses that the cluster may list. A cluster that lists no known address is unrelated. */
   readonly aliases?: readonly string[];
   readonly timeoutMs: number;
   /**
-   *   status     asks for nothing else
-   *   logs       also finds the end of the log of a member that does not serve
-   *   patiently  as logs, and repeats a call until the timeout: the member may be paused, or its machine busy
-   *   votes      asks only voters, and also reads their state files
+   * What the survey asks of each peer:
+   *   status     only its status
+   *   logs       also the end of its log, if it is not serving
+   *   patiently  like logs, but retries until the timeout: the peer may be paused, or its machine busy
+   *   votes      also its state file; only voters are asked
    */
   readonly asks: "status" | "logs" | "patiently" | "votes";
   /** Gets each answer as it arrives. Returning true ends the survey without the others. */
@@ -67,7 +68,7 @@ export interface SurveyQuery {
 
 export type SurveyAnswer = SurveyedPeer & {
   readonly status: ServerStatus | null;
-  /** Only with "votes". `copyEnd` is where the log of a copy ends, if the member waits with one. */
+  /** The peer's stored state, read only for "votes". `copyEnd` is the end of its log if it is starting from copied files. */
   readonly saved?: { readonly state: ServerState; readonly copyEnd: SnapshotPosition | null };
 };
 
@@ -111,7 +112,8 @@ async function ask(
   known: readonly string[],
 ): Promise<SurveyAnswer> {
   using remote = remoteSource(authenticator.asServer, address, query.clusterId, query.timeoutMs);
-  // The state is read first, because an abstention ends when the log has grown.
+  // Read the state file before the status: a peer stops abstaining after its log has grown, so the log's end must be
+  // the newer reading.
   const state = query.asks === "votes" ? await readLatestState(remote.source) : null;
   if (query.asks === "votes" && state === null) return { kind: "silent", address, status: null };
   const reply = await statusOrFailure(authenticator.dialer, query, address);
@@ -120,7 +122,7 @@ async function ask(
     typeof reply === "string"
       ? await presenceInFiles(remote.source, query, reply)
       : await presenceInStatus(authenticator, remote.source, query, address, reply);
-  // A stale name may lead to a member of an unrelated cluster (N2), or to the original of a copy.
+  // Stale DNS may lead to an unrelated cluster, and copied files to their original. Such a peer lists no known address.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
   const isUnrelated = found.kind === "holder" && mustListKnown && isStranger(found, known);
@@ -170,7 +172,7 @@ async function presenceInStatus(
   return { ...holder, last: { index: holder.last.index, term: end?.term } };
 }
 
-/** A member that waits with files has no status. It describes them, or supplies them if it waits for a repair. */
+/** Finds out a peer's state through ReadFile, because a member that is waiting with files answers no status request. */
 async function presenceInFiles(
   files: FileSource,
   { clusterId, asks }: SurveyQuery,
@@ -194,7 +196,7 @@ async function presenceInFiles(
   return last === null ? { kind: "starting", hasFiles: true } : bareHolder(clusterId, last);
 }
 
-/** Resolves to null if the member has no such record. */
+/** Reads a JSON text record from a peer. Resolves to null if it has none of that name. */
 export async function readRecord<T>(files: FileSource, name: string): Promise<T | null> {
   return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
 }

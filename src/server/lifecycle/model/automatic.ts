@@ -1,5 +1,6 @@
 /**
- * The steps of a member with an automatic intent. The first row that fits counts, and without one the member waits. The record and the
+ * The steps of a member with an automatic intent. The first matching row applies; otherwise the member waits. "Order"
+ * means a recovery order (order.ts). The cluster record and the
  * wanted size come from a platform. Even a restart asks first, because nothing else keeps replaced files from running.
  *
  *   files            the others                                                   step
@@ -34,9 +35,15 @@ import { type Scene, VOID } from "./scene.ts";
 import { type CountedMember, type Obstacle, type Step, waitStep } from "./step.ts";
 import { LEADERLESS_MS, adviceFor, canGoOn, hasOutlived, objectionToOrder } from "./verdict.ts";
 
-/** A member with files waits so long for the answers that its order needs. Then it runs, because they may need it for a majority. */
+/**
+ * How long a member with files waits for the answers that a recovery order needs. Then it serves, because peers may
+ * need it for a majority.
+ */
 const ORDER_PATIENCE_MS = 10_000;
-/** Only the record tells the only voter from an old copy whose peers are silent. But a single member must start without its platform, too. */
+/**
+ * How long a sole voter waits for the cluster record, which alone can show that its files are an old copy. Then it
+ * starts without the platform.
+ */
 const RECORD_PATIENCE_MS = 20_000;
 
 export function decideAutomatic(scene: Scene): Step {
@@ -114,13 +121,14 @@ function withPendingFiles(scene: Scene, local: OwnFiles): Step {
   const hasLostSwap = view.record !== null && view.record.clusterId !== local.replaces;
   if (hasLostSwap || scene.clusters.some(({ leader }) => leader !== null)) return { kind: "putAway" };
   if (!local.replaces) {
-    // A volume may have returned since the files were created.
+    // Check again that all members are empty: an old volume may have returned since the files were created.
     const obstacle = obstacleToFounding(scene);
     return obstacle === null ? { kind: "record" } : waitStep(obstacle);
   }
   if (!isWanted(scene, scene.self)) return waitStep("notWanted");
   if (local.forcedAt !== undefined) return withoutLeader(scene);
-  // Release 0.5 does not note which order has created the files. They may be the only data.
+  // Release 0.5 does not store which recovery order created the files. They may be the only data, so use them unless
+  // the order is void.
   if (local.order === undefined) return { kind: scene.whyInvalid === VOID ? "putAway" : "record" };
   const objection = scene.order && objectionToOrder(scene.order, scene);
   const isStillOrdered = scene.order !== null && orderText(scene.order) === local.order;
@@ -141,7 +149,8 @@ function withFilesInUse(scene: Scene, local: OwnFiles): Step {
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
   if (isCopy) return stepOfOrder(scene) ?? waitStep("copy", adviceFor(scene));
-  // A leader that still has its majority makes the order void within seconds.
+  // A serving member ignores being named as lost while it has a leader, because that leader invalidates the order
+  // within seconds.
   if (isNamedAsLost && (!isServing || isLeaderless)) return asLostMember(scene, order);
   if (intent.platform !== null && survey.view === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
@@ -149,7 +158,7 @@ function withFilesInUse(scene: Scene, local: OwnFiles): Step {
     return serveUnlessSecond(scene, local);
   }
   if (isServing && self.kind === "holder" && self.leaderId !== null) return withLeader(scene, local, self);
-  // Another force would bring back the second cluster that has given way.
+  // Do not force diverged files while a cluster has a leader: that would revive the second cluster that was stopped.
   const hasGivenWay = local.condition === "forked" && scene.clusters.some(({ leader }) => leader !== null);
   if (hasLeader || hasGivenWay || local.log === "unread" || (isServing && !isLeaderless))
     return serveUnlessSecond(scene, local);
@@ -176,7 +185,7 @@ function withIneffectiveOrder(scene: Scene, local: OwnFiles): Step {
   const { intent, order, given, self, members } = scene;
   const objection = order && objectionToOrder(order, scene);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
-  // The members that are named as lost run again only when the survivor has made the order void.
+  // The survivor must invalidate the recovery order, or the members that it names as lost would never run again.
   if (isSurvivor && order.lost.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: given, needsRead: false };
   const advice = adviceFor(scene);
@@ -189,8 +198,9 @@ function withIneffectiveOrder(scene: Scene, local: OwnFiles): Step {
 }
 
 /**
- * The survivor may have carried the order out, and be silent now. The members that are named as lost would then acknowledge writes, and
- * drop them when they meet it. So only the survivor can release them, or a record, without which no forced cluster runs.
+ * Returns the step for a member that a recovery order names as lost. The survivor may have forced a new cluster and be
+ * unreachable now, so writes that this member acknowledges could be dropped later. It may run again only on the word of
+ * the survivor, or of the cluster record, without which no forced cluster runs.
  */
 function asLostMember(scene: Scene, order: ForceOrder): Step {
   const { intent, survey, members, given } = scene;
@@ -205,7 +215,7 @@ function asLostMember(scene: Scene, order: ForceOrder): Step {
 }
 
 function hasSurvivorGoneOn({ members, clusters, clusterId, given }: Scene, order: ForceOrder): boolean {
-  // A member that is named as lost makes the order void only when it has been released.
+  // If another member named as lost has invalidated the order, the survivor has already released it.
   if (
     holdersAmong(members).some(
       ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),
@@ -213,11 +223,11 @@ function hasSurvivorGoneOn({ members, clusters, clusterId, given }: Scene, order
   )
     return true;
   const survivor = members.find(({ name }) => name === order.survivor);
-  // A survivor that only has a leader can still get the order later, when that leader is out of reach.
+  // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
     return hasOutlived(survivor, order) || isRefused(order, survivor.refusedOrder);
   const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
-  // An operator has removed the survivor since.
+  // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
 
@@ -230,13 +240,13 @@ function withoutLeader(scene: Scene): Step {
 }
 
 /**
- * Returns null unless the order may act, and this member has to carry it out.
+ * Returns the step that carries out the recovery order; null unless the order may take effect and is this member's job.
  *
- *   order            with a platform                        without one
- *   force            the survivor forces its files          the same
- *   restore, empty   the first member founds a cluster      each member puts its files away, and the founders bootstrap
+ *   order            with a platform                     without one
+ *   force            the survivor forces its files       the same
+ *   restore, empty   the first member bootstraps alone   all set their files aside, and bootstrap together
  *
- * On a platform, both end with pending files, which get the record if the order may still act.
+ * On a platform, the new files are pending. They are entered in the cluster record if the order is still valid then.
  */
 function stepOfOrder(scene: Scene): Step | null {
   const { intent, local, survey, order, self } = scene;
@@ -262,7 +272,7 @@ function reasonToGiveUp(scene: Scene, local: OwnFiles): "replaced" | "removed" |
 }
 
 /**
- * Returns whether the files are a copy from before the cluster grew, with which this member would lead alone (M11). Two voters at a peer
+ * Returns whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters at a peer
  * prove nothing: a leader sends that entry before its own disk has it.
  */
 function isOutdated({ survey }: Scene, local: OwnFiles): boolean {
@@ -278,14 +288,14 @@ function isOutdated({ survey }: Scene, local: OwnFiles): boolean {
   );
 }
 
-/** Returns whether the wrong volume is mounted. Only the record stops a member that has begun to serve. */
+/** Returns whether the wrong volume is mounted. Once the member serves, only the platform's cluster record can show that. */
 function isForeign(
   { intent, survey, clusters }: Scene,
   { clusterId, formerClusters, phase }: OwnFiles,
 ): boolean {
   if (clusterId === "") return false;
   if (survey.view?.record) return survey.view.record.clusterId !== clusterId;
-  // The members of a former cluster stop when they see this one run.
+  // Ignore clusters that this one has replaced: their members stop when they see it running.
   const led = clusters.filter(
     (cluster) => cluster.leader !== null && !formerClusters.includes(cluster.clusterId),
   );

@@ -1,4 +1,4 @@
-/** The clusters that a survey shows, and the rows that both intents have for a second cluster. */
+/** Groups survey answers by cluster, and decides what a member does when it finds a second cluster. */
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -14,20 +14,20 @@ import {
 import { heedsClaims } from "./intent.ts";
 import { type Advice, type Step, type WaitStep, waitStep } from "./step.ts";
 
-/** A running cluster calls a restarted member within one second (F6). */
+/** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
 export const LISTEN_MS = 3000;
 
 export interface SeenCluster {
   readonly clusterId: string;
   readonly formerClusters: readonly string[];
-  /** The address of a member that reports to lead; null: none does. */
+  /** The address of the member that reports being the leader; null if there is none. */
   readonly leader: string | null;
-  /** As the leader lists them, or else the member with the most complete log. */
+  /** The membership according to the leader, or else to the member with the most complete log. */
   readonly members: Configuration;
   readonly unstarted: readonly MemberId[];
 }
 
-/** Clusters with a leader come first. */
+/** Groups the peers by cluster. Clusters with a leader come first. */
 export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenCluster[] {
   const groups = Map.groupBy(holdersAmong(peers), ({ clusterId }) => clusterId);
   const clusters = Array.from(groups, ([clusterId, holders]): SeenCluster => {
@@ -45,13 +45,19 @@ export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenClus
   return clusters.toSorted((a, b) => Number(a.leader === null) - Number(b.leader === null));
 }
 
-/** Gives a cluster that the flags do not name the time to find this member, before it bootstraps (P19). Returns null after that. */
+/**
+ * Delays a bootstrap, so that an existing cluster which the flags do not name can contact this member. Returns null
+ * when the wait is over.
+ */
 export function awaitCallers({ recalled, waitedMs }: Facts, listenMs: number): WaitStep | null {
   if (recalled.calledBy !== null) return waitStep("called");
   return waitedMs < listenMs ? waitStep("listening") : null;
 }
 
-/** Returns the step for files that their cluster still uses. A cluster of one stops if another cluster claims it, or a rival is ahead. */
+/**
+ * Returns "serve" for files in use, unless they form a second cluster. A cluster of one stops if another cluster claims
+ * its address, or if one forced from the same origin is ahead.
+ */
 export function serveUnlessSecond(
   { intent, survey, recalled }: Facts,
   local: OwnFiles,
@@ -86,7 +92,7 @@ function unawareFormer(local: OwnFiles, peers: readonly SurveyedPeer[]): Holder 
   );
 }
 
-/** Returns the running members of other clusters that were forced from the same one, out of this member's reach (B10). */
+/** Returns the running members of rivals: other clusters that were forced from the same one while this member was unreachable. */
 function rivalsOf(
   { clusterId, formerClusters }: OwnFiles,
   peers: readonly SurveyedPeer[],
@@ -98,7 +104,10 @@ function rivalsOf(
   );
 }
 
-/** The terms of two clusters say nothing about each other, so the longer log wins. */
+/**
+ * Returns whether a rival cluster wins: by having several members, a longer log, or a lower member id. Terms of two
+ * clusters are not comparable.
+ */
 function isAhead(rival: Holder, own: Holder): boolean {
   if (rival.members.length > 1) return true;
   if (rival.last.index !== own.last.index) return rival.last.index > own.last.index;

@@ -1,4 +1,4 @@
-/** Whom a member asks in a survey, and what it keeps of the answers. */
+/** Chooses the addresses that a survey asks, and what a member remembers of the answers. */
 import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { clustersAmong } from "./clusters.ts";
@@ -8,9 +8,9 @@ import { parseOrder } from "./order.ts";
 import { isInUse } from "./own-presence.ts";
 import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
 
-/** Without a wanted size, so many names of a pattern are asked. */
+/** How many names of a peer name pattern are asked if the cluster's size is unknown. */
 const USUAL_SIZE = 5;
-/** At least so many names after the founders are asked. A member may have been added there while this one was down. */
+/** How many names beyond the initial members are asked at least. Members may have been added while this one was down. */
 const USUAL_GROWTH = 2;
 
 /** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
@@ -22,20 +22,24 @@ export function contactsOf(
 ): readonly string[] {
   const guessed = view === null ? guessedPeers(intent, local, wanted) : [];
   const order = parseOrder(view?.order || intent.order);
-  // An order that has been carried out must not slow down a restart.
+  // Skip the survivor of a recovery order that was already carried out, so that it cannot slow down a restart.
   const isPast = local.kind === "files" && isInUse(local) && local.clusterId !== order?.clusterId;
   const survivor = order?.kind === "force" && !isPast ? addressNamed(intent, wanted, order.survivor) : null;
   const saved = local.kind === "empty" ? local.earlier?.addresses : local.contacts;
   return [
     ...[...wanted, ...guessed].map(({ address }) => address),
     ...(survivor === null ? [] : [survivor]),
-    // A platform names all members, and the files may be a copy from another installation.
+    // Ignore saved addresses on a platform: it names all members, and the files may be a copy from another
+    // installation.
     ...(intent.platform === null ? (saved ?? []) : []),
     ...(recalled.cluster?.addresses ?? []),
   ].filter((address) => address !== intent.self.address);
 }
 
-/** The first machines may have been replaced by ones with higher numbers. So a member that looks for its cluster asks its neighbours, too. */
+/**
+ * Guesses peers from the name pattern. A later member also asks the ordinals near its own, because the first machines
+ * may be gone.
+ */
 function guessedPeers(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
@@ -52,7 +56,7 @@ function guessedPeers(
   ];
 }
 
-/** Returns what a member knows after a survey. A cluster that has answered once stays evidence while it is silent. */
+/** Updates what the member remembers from a survey. A cluster that has answered once is remembered while it is unreachable. */
 export function recall(recalled: Recalled, { peers, view }: Survey): Recalled {
   const [seen] = clustersAmong(peers);
   const running = holdersAmong(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);

@@ -10,7 +10,7 @@ import type { PeerName, PlatformView } from "./platform.ts";
 export interface Facts {
   readonly intent: Intent;
   readonly local: Local;
-  /** null: the other members have not been asked. */
+  /** The peers' answers; null if they have not been asked yet. */
   readonly survey: Survey | null;
   readonly recalled: Recalled;
   /** How long the process has been waiting with open ports, or for its platform. */
@@ -19,14 +19,14 @@ export interface Facts {
   readonly leaderlessMs: number;
 }
 
-/** What the data directory has. */
+/** The content of the data directory: etcd's files, nothing, or a member's files. */
 export type Local = { readonly kind: "etcd" } | NoFiles | OwnFiles;
 
 export interface NoFiles {
   readonly kind: "empty";
   /** A cluster whose files were set aside here; null: there is none. */
   readonly earlier: KnownCluster | null;
-  /** The last order that this member has made void; "": none. */
+  /** The last recovery order that this member has invalidated; "" if there is none. */
   readonly refusedOrder: string;
 }
 
@@ -34,14 +34,17 @@ export interface OwnFiles extends Mark {
   readonly kind: "files";
   readonly refusedOrder: string;
   readonly condition: Condition;
-  /** Whether the previous start was told to force a cluster, and with which outcome (B6). */
+  /** The outcome of --force-new-cluster at the previous start; "none" if the flag was absent. */
   readonly lastForce: "none" | "done" | "refused";
-  /** The addresses of members that the small files name. They may be outdated. */
+  /** The member addresses in the state file and the peer hint. They may be outdated. */
   readonly listed: readonly string[];
   readonly formerClusters: readonly string[];
-  /** Whether the files began a cluster of one, when another cluster may only have been down (P19). */
+  /**
+   * Whether the member bootstrapped alone while its real cluster may only have been down. It then stops if that cluster
+   * claims it.
+   */
   readonly yieldsToClaims: boolean;
-  /** Reading the log takes as long as a start. "unreadable": not even a force can use it. */
+  /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
   readonly log: Holder | "unread" | "unreadable";
   /** "repairing": the member waits for others to supply data. "opened": it has read its files, and has not sent a message yet. */
   readonly phase: "closed" | "repairing" | "opened" | "serving";
@@ -49,20 +52,20 @@ export interface OwnFiles extends Mark {
 
 export type Condition =
   | "intact"
-  /** Other members may be able to supply what is damaged (P4). */
+  /** Files are damaged, but other members may be able to supply the data. */
   | "damaged"
   /** A start has found damage that no other member can repair. */
   | "beyondRepair"
-  /** The member has rejoined with other files since (P18). */
+  /** The member has since rejoined with other files. */
   | "retired"
-  /** The files have another history than the cluster that goes on (D5, B7). */
+  /** The files' history has diverged from that of the surviving cluster. */
   | "forked"
-  /** The files have a cluster of one at an address that another cluster lists (P19). */
+  /** The files belong to a cluster of one, at an address that another cluster lists as a member. */
   | "claimed";
 
-/** How files relate to their cluster. With a manual intent, it is always "member". */
+/** The membership status of a member's files. With a manual intent, it is always "member". */
 export type Standing =
-  /** The files begin a cluster that the record does not name yet. They never run. */
+  /** The files belong to a new cluster, and must not run until the platform's cluster record names it. */
   | "pending"
   /** The member has not served clients yet. */
   | "new"
@@ -71,32 +74,32 @@ export type Standing =
   | "removed"
   /** The files are a copy from the time when the member was the only voter. */
   | "outdated"
-  /** Another cluster has replaced that of the files. */
+  /** The files' cluster has been replaced by another one. */
   | "replaced";
 
 /** The content of raftkv-standing.json. Release 0.5 writes only the first four fields. */
 export interface Mark {
-  /** "": the files are too damaged to tell. */
+  /** The files' cluster id; "" if they are too damaged to tell. */
   readonly clusterId: string;
   readonly id: MemberId;
   readonly standing: Standing;
-  /** The cluster that pending files replace in the record; null or absent: none. */
+  /** For pending files, the cluster that they are to replace in the cluster record, if any. */
   readonly replaces?: string | null;
-  /** The order that has created pending files. */
+  /** For pending files, the recovery order that created them. */
   readonly order?: string;
-  /** Where the log of pending files ended in the cluster from which they were forced. */
+  /** For pending files of a forced cluster, the end of their log in the former cluster. */
   readonly forcedAt?: LogEnd;
-  /** Where members were running when the files were given up. */
+  /** The addresses of the members that were running when the files were abandoned. */
   readonly contacts?: readonly string[];
 }
 
 export interface Survey {
   readonly peers: readonly SurveyedPeer[];
-  /** null: there is no platform, or it does not answer. */
+  /** The platform's state; null if there is no platform or it does not respond. */
   readonly view: PlatformView | null;
-  /** The members that the platform wants, or else the founders. */
+  /** The desired members according to the platform, or else the initial members. */
   readonly wanted: readonly PeerName[];
-  /** Why the platform or the list of founders has given no answer; "" if it has. */
+  /** Why the lookup of `wanted` failed; "" if it succeeded. */
   readonly failure: string;
   /** Whether a majority has confirmed that this member is removed. */
   readonly isRemoved: boolean;
@@ -104,49 +107,49 @@ export interface Survey {
 
 export type SurveyedPeer = Presence & { readonly address: string };
 
-/** What is found at an address. Only the first three say anything about the files there. */
+/** What a survey finds at an address. Only "holder", "empty" and "stopped" describe the files there. */
 export type Presence =
   | Holder
   | { readonly kind: "empty" }
-  /** Its files will never run again. */
+  /** The peer has files that will never run again. */
   | { readonly kind: "stopped" }
   /** A member runs, but does not tell where its log ends. */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
-  /** A stale name has led to an unrelated server (N2). */
+  /** Stale DNS has led to an unrelated server. */
   | { readonly kind: "stranger" }
   | { readonly kind: "silent" };
 
-/** A member with files of a cluster. One that waits sends this as JSON, so fields can only be added. */
+/** The state of a member that has a cluster's files. A waiting member sends it to peers as JSON, so fields may only be added. */
 export interface Holder extends RankedFiles {
   readonly kind: "holder";
   readonly clusterId: string;
-  /** null: its files are too damaged to tell. */
+  /** The member's id; null if its files are too damaged to tell. */
   readonly id: MemberId | null;
   readonly leaderId: MemberId | null;
   readonly term: number;
-  /** Empty if it does not know them. */
+  /** The member's latest configuration; empty if unknown. */
   readonly members: Configuration;
   readonly configurationIndex: number;
   /** The members that were added, and have never started. */
   readonly unstarted: readonly MemberId[];
   readonly formerClusters: readonly string[];
   readonly refusedOrder: string;
-  /** It has joined, and has not received the entry that adds it. So it cannot be forced. */
+  /** Whether the member has joined but lacks the entry that adds it, so that no cluster can be forced from it. */
   readonly isBlank: boolean;
-  /** Only a force can make its files run again. */
+  /** Whether the member's files can run again only as a forced new cluster. */
   readonly needsForce: boolean;
-  /** Set while it is being forced (B10). */
+  /** The member's progress in forcing a new cluster; null if it is not doing so. */
   readonly forceState: "asking" | "decided" | "refused" | null;
-  /** Only the advice uses these two. Absent: the member does not serve, so they are unknown. */
+  /** The commit index and archives are used only for advice to the operator. Absent unless the member serves. */
   readonly commitIndex?: number | undefined;
   readonly archives?: readonly ArchiveReach[] | undefined;
 }
 
-/** What a process has learned earlier. A restart forgets it. */
+/** What the process remembers from earlier surveys and calls. It is not stored. */
 export interface Recalled {
   /** The last cluster that has answered, or has claimed this member. */
   readonly cluster: KnownCluster | null;
-  /** The address under which another cluster has claimed this member (P19); null: none has. */
+  /** The address under which another cluster has claimed this member; null if none has. */
   readonly claimedAs: string | null;
   /** A cluster that has lately sent Raft's messages to this address, and no claim yet. */
   readonly calledBy: string | null;
@@ -156,7 +159,7 @@ export interface Recalled {
 
 export interface KnownCluster {
   readonly clusterId: string;
-  /** Where its other members may be. */
+  /** Addresses at which the cluster's other members may be running. */
   readonly addresses: readonly string[];
 }
 
@@ -190,7 +193,7 @@ export function holdersAmong<T extends Presence>(peers: readonly T[]): readonly 
   return peers.filter((peer): peer is T & Holder => peer.kind === "holder");
 }
 
-/** Returns null unless the log has been read. */
+/** Returns the summary of this member's log; null unless the log has been read. */
 export function ownLog(local: Local): Holder | null {
   return local.kind === "files" && typeof local.log !== "string" ? local.log : null;
 }
@@ -204,7 +207,7 @@ export function isOnlyVoter({ id, mayVote, members }: Holder): boolean {
   return mayVote && voters.length === 1 && voters[0] === id;
 }
 
-/** For the steps that `decide` has only for a member with files. */
+/** Returns the member's files, and asserts that it has some. */
 export function filesOf({ local }: Facts): OwnFiles {
   assert(local.kind === "files", "the member has files");
   return local;

@@ -1,9 +1,12 @@
 /**
- * Decides whether the other members allow a force, just before it changes the files (B6). Every member that answers counts.
+ * Decides from the peers' answers whether a new cluster may be forced, just before the files change (rule B6).
  *
- * Several members may be forced at once, as by a shared setting (B10). Each first announces that on its port, and then asks the others.
- * So of two members that reach each other, at least one sees the other. It gives up if that one has the better log, or has already
- * decided. Otherwise it waits for that one's decision.
+ * Several members may be forced at once, as by a shared setting (rule B10). Each first announces that on its port, and
+ * then asks the others. So of two members that reach each other, at least one sees the other. It gives up if that one
+ * has the better log, or has already decided. Otherwise it waits for that one's decision.
+ *
+ * Example: servers 0 and 1 are both forced, and their logs end at entries 90 and 95 of the same term. Server 0 sees the
+ * longer log and refuses. Server 1 asks again until server 0 has refused, and then proceeds.
  */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
@@ -21,7 +24,7 @@ export interface ForcedMember {
   readonly last: LogEnd;
 }
 
-/** `why` ends with what to do instead. */
+/** Whether a new cluster may be forced. A refusal's `why` ends with what the operator should do instead. */
 export type ForceVerdict =
   { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
 
@@ -30,7 +33,7 @@ type Answer = SurveyedPeer & Holder;
 const ADD_THERE = "Remove the flag, and add this member there with an empty directory";
 
 export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
-  // A stale name may lead back to this member.
+  // Ignore this member's own announcement, which stale DNS may lead back to.
   const others = holdersAmong(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
   const forced = others.find(

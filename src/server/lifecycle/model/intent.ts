@@ -10,26 +10,29 @@ export type Intent = ManualIntent | AutomaticIntent;
 /** The operator adds and removes members. A member that cannot start exits. */
 export interface ManualIntent {
   readonly kind: "manual";
-  /** null: the data directory has one member at most, and its files or its cluster have the id. */
+  /** The member id from the flags. If null, it comes from the only member in the data directory, or from the cluster. */
   readonly id: MemberId | null;
   /** The addresses under which a cluster may list this member, "host:port". */
   readonly addresses: readonly string[];
-  /** null: the files must exist. */
+  /** How to create the files if there are none; null if they must exist. */
   readonly creation: Creation | null;
-  /** Whether a cluster that lists the member's address overrules `creation` (P19). */
+  /** Whether the member ignores `creation` and rejoins if a running cluster lists its address. */
   readonly rejoinsIfListed: boolean;
-  /** Makes the member a cluster of one, unless the previous start had this, too (B6); null: it stays in its cluster. */
+  /** Set by --force-new-cluster, which makes the member a cluster of one unless the previous start had the flag too. */
   readonly force: ForcedStart | null;
 }
 
-/** Members add themselves, and only an order replaces their cluster. A member that cannot start waits. */
+/**
+ * With --auto-join, members add themselves, and only a recovery order replaces their cluster. A member that cannot
+ * start waits.
+ */
 export interface AutomaticIntent extends AutoJoin {
   readonly kind: "automatic";
   readonly origin: Origin;
 }
 
 export interface ForcedStart {
-  /** What is added to the revision. */
+  /** The amount added to the revision (--bump-revision). */
   readonly bump: number;
 }
 
@@ -38,9 +41,9 @@ export type Creation =
   | BootstrapStep
   | JoinStep
   | RejoinStep
-  /** The running cluster has the member's id. It lists the member as one that has never started, or that has lost its files. */
+  /** The id is looked up in the running cluster, where the member was added but never started, or has lost its files. */
   | { readonly kind: "added" | "lost" }
-  /** The flags allow none of these. */
+  /** The flags allow no way to create files. `error` says why. */
   | { readonly kind: "invalid"; readonly error: Error };
 
 /** Creates one of the first members of a cluster, when all of them are running. */
@@ -57,12 +60,12 @@ export interface JoinStep {
   readonly clusterId?: string;
 }
 
-/** Gives a listed member new files. */
+/** Creates new files for an existing member that has lost its own. */
 export interface RejoinStep {
   readonly kind: "rejoin";
   readonly id: MemberId;
   readonly clusterId: string;
-  /** All voters. */
+  /** The cluster's voters. */
   readonly members: Configuration;
   /** The clusters that this one has replaced. */
   readonly formerClusters?: readonly string[];
@@ -70,23 +73,23 @@ export interface RejoinStep {
 
 /** What the first members must agree on besides their addresses. */
 export interface Origin {
-  /** Tells clusters with the same addresses apart; null: none. */
+  /** A token that distinguishes clusters with the same addresses; null if there is none. */
   readonly token: string | null;
   /** The backup whose data the cluster begins with; null: it is empty. */
   readonly backupPath: string | null;
   /** Set if `backupPath` is an archive. */
   readonly archive?: ArchiveSource | null;
-  /** What is added to the revision of the backup. */
+  /** The amount added to the backup's revision. */
   readonly bump: number;
 }
 
 /** A cluster that is to be created. */
 export interface NewCluster {
-  /** Ascending by id. */
+  /** The initial members, sorted by id. */
   readonly members: Configuration;
-  /** Default: no token and no backup. */
+  /** The cluster's token and backup. Default: neither. */
   readonly origin?: Origin;
-  /** Default: a random one. */
+  /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
   /** For errors: the flags that must be the same at all members. */
   readonly sharedFlags: string;
@@ -104,12 +107,12 @@ export const RESUME_ONLY: ManualIntent = {
   force: null,
 };
 
-/** Returns whether the member gives way to a cluster that lists its address (P19). */
+/** Returns whether a cluster that lists this member's address takes precedence over its flags. */
 export function heedsClaims(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListed;
 }
 
-/** For the steps that `decide` has only for an automatic intent. */
+/** Returns the intent, and asserts that it is automatic. */
 export function automaticOf(intent: Intent): AutomaticIntent {
   assert(intent.kind === "automatic", "the intent is automatic");
   return intent;

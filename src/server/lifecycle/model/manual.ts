@@ -1,5 +1,5 @@
 /**
- * The steps of a member with a manual intent. The first row that fits counts. A member with files needs no survey before it serves.
+ * The steps of a member with a manual intent. The first matching row applies. A member with files needs no survey before it serves.
  *
  *   files             intent            the others                                 step
  *   any               force, refused                                               refuse
@@ -20,7 +20,7 @@ import { type Facts, type NoFiles, type OwnFiles, type Survey, holdersAmong } fr
 import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
 import { type Step, waitStep } from "./step.ts";
 
-/** Enough for an election, if a majority of the cluster is running. */
+/** How long to look for the cluster. It allows for an election, if a majority is running. */
 const SEARCH_MS = 10_000;
 
 interface Listing {
@@ -46,7 +46,8 @@ function withoutFiles(intent: ManualIntent, facts: Facts): Step {
   if (overruling !== null) return overruling;
   switch (creation.kind) {
     case "bootstrap": {
-      // Other first members would show an existing cluster. A single one can only wait to be called.
+      // With several initial members, the peers would reveal an existing cluster. A single member can only wait for
+      // that cluster's calls.
       const listenMs = creation.members.length === 1 ? LISTEN_MS : 0;
       return (rejoinsIfListed ? awaitCallers(facts, listenMs) : null) ?? creation;
     }
@@ -61,7 +62,10 @@ function withoutFiles(intent: ManualIntent, facts: Facts): Step {
   }
 }
 
-/** Returns null if no cluster is known to list this member. The steps check their conditions again (P9), so a wrong choice only fails. */
+/**
+ * Returns the step into a cluster that lists this member; null if none is known. Each step checks its conditions again,
+ * so a wrong choice fails safely.
+ */
 function intoListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };
   const { claimedAs } = recalled;
@@ -72,7 +76,7 @@ function intoListingCluster(intent: ManualIntent, { survey, recalled }: Facts): 
     return recalled.cluster?.addresses.some(mayHaveFiles) ? waitStep("noLeader") : null;
   }
   const { cluster, id } = listing;
-  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  // The member may still run elsewhere: binding its port rules that out only on the machine that has its address.
   if (holdersAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
     return { kind: "refuse", why: "duplicate", listedId: id };
   if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };

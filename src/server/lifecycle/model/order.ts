@@ -1,14 +1,15 @@
 /**
- * An operator's order to replace a cluster that cannot elect a leader (B9):
+ * A recovery order is an operator's instruction to replace a cluster that cannot elect a leader (rule B9):
  *
  *   ID[@TERM]:force:SURVIVOR[:LOST+LOST]   go on with the files of one member. LOST are members that need not answer
  *   ID[@TERM]:restore                      begin with a backup
  *   ID[@TERM]:empty                        begin without data
  *
- * It has no comma, at which `helm --set` would split it.
+ * For example, `c1@7:force:kv-0:kv-1+kv-2` replaces cluster c1 with the files of kv-0, unless c1 has had a leader after
+ * term 7. An order has no comma, at which `helm --set` would split it.
  */
 
-/** In place of an ID: the installation has never had a cluster. */
+/** The cluster id in a recovery order for an installation that has never had a cluster. */
 export const NO_CLUSTER = "none";
 export const ORDER_SYNTAX = "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
 
@@ -16,7 +17,7 @@ const ORDER = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::(
 
 export interface Target {
   readonly clusterId: string;
-  /** A leader of a later term makes the order void. */
+  /** The last term in which the order is valid: a leader of a later term invalidates it. */
   readonly term: number | null;
 }
 
@@ -28,7 +29,7 @@ export interface ForceOrder extends Target {
 
 export type Order = ForceOrder | (Target & { readonly kind: "restore" | "empty" });
 
-/** Returns null for any other text. */
+/** Parses a recovery order. Returns null if the syntax is wrong. */
 export function parseOrder(text: string): Order | null {
   const [, clusterId, term, kind, survivor = "", lost] = ORDER.exec(text) ?? [];
   if (clusterId === undefined) return null;
@@ -43,7 +44,7 @@ export function orderText(order: Order): string {
   return `${target}:force:${order.survivor}${order.lost.length === 0 ? "" : `:${order.lost.join("+")}`}`;
 }
 
-/** Returns the lowest TERM that an order for the cluster may have, after the order `refused` has met a leader. */
+/** Returns the lowest term that a recovery order may name, after the order `refused` was invalidated. */
 export function firstValidTerm(clusterId: string, refused: string): number {
   const order = parseOrder(refused);
   return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;

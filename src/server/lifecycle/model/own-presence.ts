@@ -1,4 +1,7 @@
-/** How a member with an automatic intent counts for an order. It tells the others the same, so all reach one verdict. */
+/**
+ * Describes this member's own state for judging a recovery order. Peers get the same description, so all reach the same
+ * verdict.
+ */
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import {
   type Facts,
@@ -34,7 +37,10 @@ export function isFromElsewhere({ platform, peers }: AutomaticIntent, local: Own
   return platform !== null && mayBeCopy && !listed.some((address) => isOfInstallation(peers, address));
 }
 
-/** A pod has the host name POD.SERVICE.NAMESPACE.svc.DOMAIN. Only the pod and the namespace tell installations apart. */
+/**
+ * Returns whether an address belongs to this installation. Compares only pod and namespace of
+ * POD.SERVICE.NAMESPACE.svc.DOMAIN.
+ */
 function isOfInstallation(peers: PeerList, address: string): boolean {
   if (peers.ordinalOf(address) !== null) return true;
   const [pod = "", , namespace] = splitAddress(address).host.split(".");
@@ -52,14 +58,14 @@ export function ownPresence(
   if (local.kind === "empty") return { kind: "empty" };
   const { log, replaces, forcedAt, clusterId } = local;
   if (local.standing === "pending") {
-    // Until the record changes, forced files are still the data of their former cluster.
+    // Until the cluster record is updated, forced files count as data of their former cluster.
     return replaces && forcedAt ? bareHolder(replaces, forcedAt) : { kind: "starting", hasFiles: true };
   }
   const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
   if (!isInUse(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
   if (log === "unread") return { kind: "starting", hasFiles: true };
   const holder = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
-  // Without the members of the original, no survey is led there.
+  // A copy reports no members, so that surveys do not follow them to the original installation.
   if (isFromElsewhere(intent, local)) return { ...holder, mayVote: false, needsForce: true, members: [] };
   return needsOperator(local) ? { ...holder, mayVote: false, needsForce: true } : holder;
 }
@@ -72,6 +78,6 @@ export function presenceWhileWaiting({ intent, local, survey }: Facts, step: Wai
   if (local.kind === "etcd") return UNTOLD;
   if (step?.obstacle === "otherCluster") return { kind: "stopped" };
   if (intent.kind === "automatic") return ownPresence(intent, local, survey?.view ?? null);
-  // A cluster sends its claim only to a server that has a status.
+  // Answer as an empty server, because a cluster sends a Claim only to a server that returns a status.
   return step?.obstacle === "listening" || step?.obstacle === "called" ? { kind: "empty" } : UNTOLD;
 }

@@ -9,36 +9,36 @@ import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 
 export interface PeerName {
   readonly name: string;
-  /** "host:port" */
+  /** The peer's "host:port". */
   readonly address: string;
   readonly url: string;
 }
 
-/** A list, a name pattern, or SRV records. */
+/** The source of peer addresses: a list, a name pattern, or SRV records. */
 export interface PeerList {
   /** Resolves to the first members of a cluster without a platform, in the same order at all members. Rejects with RaftKvError if a lookup fails. */
   founders(): Promise<readonly PeerName[]>;
-  /** Returns null without a pattern. */
+  /** Returns the peer with this ordinal in the name pattern; null if there is no pattern. */
   at(ordinal: number): PeerName | null;
-  /** Returns null without a pattern, and for an address that does not match it. */
+  /** Returns an address's ordinal in the name pattern; null if it does not match, or there is no pattern. */
   ordinalOf(address: string): number | null;
 }
 
-/** Names the only cluster that may serve. It outlives all volumes. */
+/** The cluster record, which the platform stores outside all volumes. It names the only cluster that may serve. */
 export interface ClusterRecord {
   readonly clusterId: string;
   /** The clusters that a force, a restore or a fresh start has replaced. "none" if it began with the order none:restore. */
   readonly replaced: readonly string[];
-  /** The last order that has met a leader of this cluster, and so is void. */
+  /** The last recovery order that was invalidated because this cluster had a leader. */
   readonly refused?: string;
   /** The index of a committed configuration with several voters. A lone voter with an earlier one is an old copy. */
   readonly grownAt?: number;
-  /** Changes with each swap. */
+  /** The record's version for compare-and-swap. */
   readonly version: string;
 }
 
 export interface PlatformView {
-  /** The members with lower ordinals are wanted. */
+  /** The desired number of members. Those with an ordinal below it should run. */
   readonly wantedSize: number;
   readonly record: ClusterRecord | null;
   /** The operator's order to recover; "": none. */
@@ -49,26 +49,29 @@ export interface PlatformView {
   readonly outdated?: readonly string[];
 }
 
-/** A read that its caller repeats. After a failure, the platform may reject it for some seconds without a call. */
+/** Options for a periodic read. After a failure, the platform may back off, and reject such reads for some seconds. */
 export interface Poll {
-  /** For so long the platform may repeat its last answer, if it watches for changes and has seen none. */
+  /** How long a cached answer may be reused, provided that a watch has seen no change. */
   readonly maxAgeMs: number;
 }
 
-/** Both calls end within a few seconds, and reject with RaftKvError "unavailable". A swap that rejects may have taken effect. */
+/**
+ * The orchestrator, such as Kubernetes. Calls end within seconds, or reject with RaftKvError "unavailable". A rejected
+ * swap may have taken effect.
+ */
 export interface Platform {
-  /** Answers from a cache only as far as `poll` allows. */
+  /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */
   read(poll?: Poll): Promise<PlatformView>;
-  /** Resolves to false if the record is no longer `former`. */
+  /** Replaces the cluster record by compare-and-swap. Resolves to false if it is no longer `former`. */
   swap(former: ClusterRecord | null, next: Omit<ClusterRecord, "version">): Promise<boolean>;
 }
 
 export interface AutoJoin {
   readonly self: PeerName;
   readonly peers: PeerList;
-  /** null: all founders must answer, and a removal is a command. */
+  /** The orchestrator. If null, a bootstrap needs all initial members, and only an operator removes members. */
   readonly platform: Platform | null;
-  /** From --replace-cluster, in the syntax of `PlatformView.order`. */
+  /** The recovery order from --replace-cluster (order.ts); "" if there is none. */
   readonly order: string;
 }
 
@@ -78,7 +81,7 @@ export function peersBetween(peers: PeerList, first: number, end: number): reado
   return Array.from({ length }, (_, at) => peers.at(first + at) ?? []).flat();
 }
 
-/** Returns null without a pattern, and for a name that does not match it. */
+/** Returns the peer with this name in the name pattern; null if it does not match, or there is no pattern. */
 export function peerNamed(peers: PeerList, name: string): PeerName | null {
   const candidates = numbersIn(name).map((ordinal) => peers.at(ordinal));
   return candidates.find((peer) => peer?.name === name) ?? null;
@@ -91,7 +94,7 @@ export function numbersIn(text: string): readonly number[] {
   );
 }
 
-/** Returns a member's name in an order. All members must agree on it, so one that no list has is named by its address. */
+/** Returns a member's name in a recovery order. All members must agree on it, so one that no list has is named by its address. */
 export function nameInOrder({ peers }: AutoJoin, wanted: readonly PeerName[], address: string): string {
   const ordinal = peers.ordinalOf(address);
   const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);

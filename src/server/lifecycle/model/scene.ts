@@ -1,4 +1,7 @@
-/** What follows from the facts of a member with an automatic intent: which cluster is meant, who its members are, and which order counts. */
+/**
+ * Derives the context for an --auto-join decision from the facts: the target cluster, its members, and the valid
+ * recovery order.
+ */
 import { defined } from "../../../base/assert.ts";
 import { type SeenCluster, clustersAmong } from "./clusters.ts";
 import {
@@ -21,23 +24,23 @@ export interface Scene extends Facts {
   readonly intent: AutomaticIntent;
   readonly local: NoFiles | OwnFiles;
   readonly survey: Survey;
-  /** Those that answer, and that no other cluster has replaced. */
+  /** The clusters that respond and have not been replaced. */
   readonly clusters: readonly SeenCluster[];
   readonly replaced: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER if none is known. */
   readonly clusterId: string;
-  /** Sorted by name. */
+  /** The target cluster's actual and desired members, sorted by name. */
   readonly members: readonly CountedMember[];
   readonly self: CountedMember;
   /** Without a platform, the members whose addresses another cluster with a leader has, as after a restore that this member has missed. */
   readonly inOtherCluster: readonly CountedMember[];
-  /** The order as it was given; "": none. */
+  /** The recovery order's text, valid or not; "" if there is none. */
   readonly given: string;
-  /** null: none is given, or it cannot act on this cluster. */
+  /** The parsed recovery order; null if there is none, or it is invalid for this cluster. */
   readonly order: Order | null;
-  /** Why the given order cannot act; otherwise "". */
+  /** Why the recovery order is invalid; otherwise "". */
   readonly whyInvalid: string;
-  /** The last order that was made void; "": none. */
+  /** The last recovery order that was invalidated; "" if there is none. */
   readonly refused: string;
 }
 
@@ -77,7 +80,7 @@ export function sceneOf(
 
 type Base = Pick<Scene, "intent" | "local" | "survey" | "recalled" | "clusters">;
 
-/** Returns the cluster with the strongest evidence, where no record names one. */
+/** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
 function meantCluster({ intent, local, clusters, recalled }: Base, order: Order | null): string {
   if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER;
   if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
@@ -94,7 +97,10 @@ function whyInvalidOf(order: Order | null, clusterId: string, refused: string): 
   return isRefused(order, refused) ? VOID : "";
 }
 
-/** Returns this member, the wanted ones, all that have files, and all that those list. Silence at a guessed address means nothing. */
+/**
+ * Returns this member, the desired members, all peers with files, and all members that those list. Unreachable guessed
+ * addresses are left out.
+ */
 function countMembers(base: Base, clusterId: string, order: Order | null): readonly CountedMember[] {
   const { intent, local, survey, recalled } = base;
   const own = { ...ownPresence(intent, local, survey.view), address: intent.self.address };
@@ -121,7 +127,10 @@ function countMembers(base: Base, clusterId: string, order: Order | null): reado
   })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-/** A member of another cluster says nothing about the files that belong at its address, and neither does one at a stale name. */
+/**
+ * Turns a peer into a "stranger" if it belongs to another cluster or was reached through stale DNS. It then says
+ * nothing about the member at that address.
+ */
 function asMemberOf(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
   if (peer.kind !== "holder") return peer;
   const { address } = peer;

@@ -8,7 +8,7 @@ export type Step =
   /** `decide` needs more facts: the answers of the other members, or the end of the own log. */
   { readonly kind: "survey" } | { readonly kind: "examine" } | ServeStep | WaitStep | Action;
 
-/** Steps that change files or the record, or that fail with a reason. */
+/** Steps that change files or the cluster record, or that fail with a reason. */
 export type Action =
   | { readonly kind: "convert" }
   | BootstrapStep
@@ -16,19 +16,22 @@ export type Action =
   | RejoinStep
   /** Asks the leader at this address to add the member as a learner. */
   | { readonly kind: "apply"; readonly clusterId: string; readonly leader: string }
-  /** Creates the pending files of a cluster of one, on a platform. Present files are put away. */
+  /** Bootstraps a cluster of one on a platform, with pending files. Existing files are set aside. */
   | { readonly kind: "found"; readonly order: Order | null }
-  /** Lets the record name the cluster of pending files. */
+  /** Enters the cluster of the pending files in the platform's cluster record. */
   | { readonly kind: "record" }
-  /** Makes the own files a cluster of one. A copy takes the address of this member, and asks none of its former peers. */
+  /**
+   * Forces a cluster of one from this member's files. Files copied from another installation take this member's
+   * address, and their former peers are not asked.
+   */
   | { readonly kind: "force"; readonly isCopy: boolean }
-  /** Saves that the files must not run again, because the member that shows it may be down at the next start. */
+  /** Records that the files must not run again, because the peer that has shown this may be down at the next start. */
   | { readonly kind: "giveUp"; readonly standing: "removed" | "replaced" | "outdated" }
   /** Keeps the files from running until an operator acts, because another cluster, found at `address`, takes precedence. */
   | { readonly kind: "fence"; readonly why: "replaced" | "rival" | "claimed"; readonly address: string }
-  /** Empties the data directory, and deletes nothing. */
+  /** Sets the member's files aside in a subdirectory. */
   | { readonly kind: "putAway" }
-  /** Makes an order void for good. With `needsRead`, a majority must first confirm the leader. */
+  /** Invalidates a recovery order permanently. With `needsRead`, a majority must first confirm the leader. */
   | { readonly kind: "refuseOrder"; readonly text: string; readonly needsRead: boolean }
   | RefuseStep;
 
@@ -48,11 +51,11 @@ export interface RefuseStep {
   readonly listedId?: MemberId;
 }
 
-/** Repairs and opens the files, and serves. A member that serves goes on. */
+/** Repairs and opens the files, and starts serving, or keeps serving. */
 export interface ServeStep {
   readonly kind: "serve";
   readonly advice: Advice | null;
-  /** A member of a second cluster that has replaced the same one as this cluster, or of a former cluster that goes on. */
+  /** A member of a competing cluster: one forced from the same origin as this one, or a replaced one that still runs. */
   readonly rival: Holder | null;
 }
 
@@ -62,7 +65,7 @@ export interface WaitStep {
   readonly advice: Advice | null;
 }
 
-/** advice.ts has the text for each. */
+/** The reason why a member waits. advice.ts has the message for each. */
 export type Obstacle =
   | "listening"
   | "called"
@@ -80,17 +83,17 @@ export type Obstacle =
   | "copy"
   | "cannotRun";
 
-/** What the operator is told about a cluster and its order. */
+/** What the operator is told about a cluster and its recovery order. */
 export interface Advice {
   readonly clusterId: string;
-  /** "": none is given. */
+  /** The recovery order's text; "" if there is none. */
   readonly order: string;
   /** Why the order has no effect; "" if it has. */
   readonly objection: string;
   readonly members: readonly CountedMember[];
-  /** Whether the silent voters are enough to serve without the others. */
+  /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */
   readonly mayServeElsewhere: boolean;
-  /** null: nothing but starting the silent members can help, or nothing is needed. */
+  /** What the operator should do; null if nothing is needed, or only starting the unreachable members can help. */
   readonly remedy: Remedy | null;
 }
 
@@ -100,10 +103,10 @@ export type Remedy =
   | { readonly kind: "removeOrder" }
   /** These members serve another cluster, and only the operator knows which one has the right data. */
   | { readonly kind: "chooseCluster"; readonly others: readonly CountedMember[] }
-  /** The order is right, and this member has to carry it out. */
+  /** The recovery order is valid, and the member called `name` has yet to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };
 
-/** A member that a cluster has, or is to have. A holder has files of that cluster. */
+/** An actual or desired member of the target cluster, with its survey answer. */
 export type CountedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
 
 export function waitStep(obstacle: Obstacle, advice: Advice | null = null): WaitStep {

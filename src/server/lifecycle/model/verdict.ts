@@ -1,4 +1,4 @@
-/** Decides whether an order may act (B9), and what to advise instead. */
+/** Decides whether a recovery order may take effect (rule B9), and what to advise instead. */
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -7,9 +7,9 @@ import { type Order, firstValidTerm } from "./order.ts";
 import { type Scene, VOID } from "./scene.ts";
 import type { Advice, CountedMember, Remedy } from "./step.ts";
 
-/** An election takes less. */
+/** A cluster counts as leaderless after this time, which is longer than an election. */
 export const LEADERLESS_MS = 5000;
-/** Most partitions end sooner. Until then, no order is advised that could cut off a majority which still serves. */
+/** Most partitions end within this time. Until then, no recovery order is advised that could cut off a serving majority. */
 export const PARTITION_MS = 20_000;
 
 export interface Objection {
@@ -17,7 +17,10 @@ export interface Objection {
   readonly why: string;
 }
 
-/** Returns null if the order may act. Only without a platform does a restore or a fresh start set the files of a minority aside. */
+/**
+ * Returns why a recovery order must not take effect, or null. Only without a platform does a restore or a fresh start
+ * set the files of a minority aside.
+ */
 export function objectionToOrder(
   order: Order,
   { members, intent, self, inOtherCluster }: Scene,
@@ -65,7 +68,7 @@ export function adviceFor(scene: Scene): Advice {
     return { ...advice, objection: objection?.why ?? scene.whyInvalid, remedy };
   }
   const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
-  // The survivor starts again to carry its order out, and does not answer meanwhile.
+  // The survivor restarts to carry out the order, so it may be unreachable for a while.
   const isRestarting =
     order?.kind === "force" && actor !== undefined && isSilent(actor) && scene.leaderlessMs < PARTITION_MS;
   if (order !== null && actor !== undefined && (objection === null || isRestarting || isBusy(order, actor)))
@@ -82,7 +85,7 @@ function isBusy(order: Order, actor: CountedMember): boolean {
   return order.kind === "force" && actor.kind === "starting";
 }
 
-/** Returns null if the cluster needs nothing, or only members that are silent can tell what it needs. */
+/** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
 function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene): Remedy | null {
   const wantedSize = survey.view?.wantedSize ?? Infinity;
   if (canGoOn(members) || wantedSize === 0) return null;
@@ -98,7 +101,8 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene)
   const voters = votersAmong(members);
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
-  // A member that is being repaired or forced does not tell who votes.
+  // The voters may be unknown, because members under repair or being forced do not report them. Then any unreachable
+  // member counts.
   const mayBeCutOff = voters.length === 0 ? lost.length > 0 : mayServeElsewhere(members);
   if (mayBeCutOff && leaderlessMs < PARTITION_MS) return null;
   return { kind: "force", clusterId, term, survivor: best.name, lost };
@@ -113,7 +117,7 @@ function namesOfSilent(members: readonly CountedMember[]): readonly string[] {
   return members.filter(isSilent).map(({ name }) => name);
 }
 
-/** Returns the members that can be forced, the best one first. */
+/** Returns the members from which a new cluster can be forced, the best one first. */
 function survivorsAmong(members: readonly CountedMember[]): readonly (CountedMember & Holder)[] {
   return rankSurvivors(holdersAmong(members).filter(({ isBlank }) => !isBlank));
 }
@@ -127,7 +131,7 @@ export function canGoOn(members: readonly CountedMember[], absent: string | null
   return configuration.length > 0 && hasMajority(votersOf(configuration), voting);
 }
 
-/** Only the most complete log counts, because an old volume may list the members of long ago. */
+/** Returns the membership according to the most complete log, because an old volume may have an outdated one. */
 function configurationAmong(members: readonly CountedMember[]): Configuration {
   return survivorsAmong(members).find((holder) => holder.members.length > 0)?.members ?? [];
 }

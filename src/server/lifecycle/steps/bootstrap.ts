@@ -8,7 +8,7 @@
  *   4. The server with the lowest id creates its own files last, and starts.
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
- * as a new one, because it has forgotten its votes and the entries that it acknowledged (P9). It cannot: the id of the
+ * as a new one, because it has forgotten its votes and the entries that it acknowledged (rule P9). It cannot: the id of the
  * cluster is sent only once. The server finds the cluster running and stops with an error that names the next step.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
@@ -17,7 +17,7 @@
  *
  * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It needs --rejoin as well.
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
- * joined the old cluster later do not mix with it (P10).
+ * joined the old cluster later do not mix with it (rule P10).
  */
 import { answersOf, askAll, type Outcome } from "../../../base/ask-all.ts";
 import { defined } from "../../../base/assert.ts";
@@ -57,10 +57,10 @@ const WHY_ALL =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
-/** How a server that gives way to a running cluster hears of one (facts/callers.ts). */
+/** Lets a bootstrapping server notice calls from an existing cluster, which takes precedence (facts/callers.ts). */
 interface Calls {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
-  /** Returns whether a cluster has called. Its id may still arrive, but no new cluster may begin. */
+  /** Returns whether a cluster has called. This server may then still accept a cluster id, but must not create one. */
   readonly isHeld: () => boolean;
 }
 
@@ -92,7 +92,7 @@ export async function bootstrap(
   if (path !== null && backup !== null) logRestored(server, path, backup, bump);
 }
 
-/** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
+/** Creates the server's files, and erases them on failure. A partial restore would fill the disk, and block the next attempt. */
 export async function createOrLeaveNothing(
   { fs, stateDirectory, id }: NewServer,
   identity: Identity,
@@ -130,7 +130,7 @@ export async function absentMembers(
   });
 }
 
-/** Returns whether a server knows none of the addresses of `members`. A stale name may have led to it. */
+/** Returns whether a server knows none of the addresses of `members`. Stale DNS may have led to it. */
 function isUnrelated({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
   const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
   if (status.clusterId !== "") return isStranger(status, known);
@@ -154,13 +154,13 @@ class WaitingServer {
   readonly #members: Configuration;
   readonly #cluster: NewCluster;
   readonly #backup: RestoreSource | null;
-  /** The members and their origin, as text. */
+  /** The members, token and backup as text, which must be equal at all initial members. */
   readonly #peers: string;
   readonly #log: Logger;
   readonly #calls: Calls | null;
-  /** null until the id of the cluster is known. */
+  /** The creation of the files; null until the cluster id is known. */
   #creation: Promise<void> | null = null;
-  /** As of the last log line. */
+  /** A description of each missing member, as last logged. */
   #absent: readonly string[] = [];
   #searchAtMs = -Infinity;
   /** Since when a running cluster lists this server, while the server with the lowest id is absent. */
@@ -176,7 +176,7 @@ class WaitingServer {
       ...(token === null ? [] : [`token ${token}`]),
       ...(backup === null ? [] : [backup.name]),
       ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
-      // Release 0.1 keeps the key of the backup, so it would begin with another state.
+      // This text excludes release 0.1, which keeps the backup's token key and so would start with a different state.
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
@@ -188,8 +188,8 @@ class WaitingServer {
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
     const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
-    // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
-    // they may have received the id a moment before this server.
+    // Other servers poll only the one with the lowest id, which runs only after it has sent the cluster id to all. Any
+    // other running peer may just have received the id a moment earlier.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
@@ -263,10 +263,10 @@ class WaitingServer {
     });
   }
 
-  /** Returns false if the server does not answer, or another one does. Throws if the cluster is running, or the flags differ. */
+  /** Returns whether a member is waiting to bootstrap. Throws if the cluster is already running, or the flags differ. */
   #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
     if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
-    // The server still looks for a running cluster.
+    // That peer is not ready to bootstrap: it is still looking for a running cluster.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedCluster(clusterId, member);
@@ -293,7 +293,7 @@ class WaitingServer {
   }
 
   /**
-   * Repeats only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
+   * Sends the new cluster id. Retries only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
    * have lost its disk in between.
    */
   async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {

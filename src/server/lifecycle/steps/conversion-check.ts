@@ -17,16 +17,16 @@ import { isLocked, requireRecognition } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
 
 const MAX_ATTEMPTS = 3;
-/** etcd commits its database every 100 ms. */
+/** How long to wait before checking whether etcd has written. It commits its database every 100 ms. */
 const SETTLE_MS = 300;
 
 export interface CheckedDirectory {
   readonly fs: FileSystem;
-  /** It has files of etcd. */
+  /** etcd's data directory. */
   readonly path: string;
-  /** --wal-dir. */
+  /** The value of --wal-dir; null for the default. */
   readonly logDirectory: string | null;
-  /** --force-new-cluster. */
+  /** Whether --force-new-cluster is set. */
   readonly isAlone: boolean;
   /** Whether the flags admit only members with a certificate, or give them a secret. */
   readonly provesMembers?: boolean;
@@ -39,15 +39,15 @@ export interface Findings {
 }
 
 export interface ConversionPlan {
-  /** null: etcd's files could not be read. */
+  /** The members after the conversion; null if etcd's files could not be read. */
   readonly cluster: ConvertedMembers | null;
-  /** null: the keys could not be read. */
+  /** The amount of data to convert; null if the keys could not be read. */
   readonly data: { readonly revision: number; readonly keys: number; readonly bytes: number } | null;
   /** Whether etcd's writes have kept a step from being checked. */
   readonly isIncomplete: boolean;
 }
 
-/** Adds to `findings`. */
+/** Does a dry run of the conversion, and adds its refusals and warnings to `findings`. */
 export function checkConversion(directory: CheckedDirectory, findings: Findings): Promise<ConversionPlan> {
   return new ConversionCheck(directory, findings).run();
 }
@@ -82,7 +82,8 @@ class ConversionCheck {
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
-    // etcd commits its database when it stops. But 3.4 never records an entry that changed nothing.
+    // A running etcd's database may lag its log until it stops, so skip that check. But 3.4 never records an entry that
+    // changed nothing.
     const isRunning = await isLocked(this.#databasePath);
     await this.#read("whether the database has every write of the log", async (etcd) => {
       if (!(isRunning && etcd.recordsEveryEntry)) etcd.requireWholeLog();
@@ -97,7 +98,7 @@ class ConversionCheck {
 
   async #checkPlace(): Promise<void> {
     const { fs, path } = this.#directory;
-    // With etcd's files in the directory, `needsConversion` changes nothing.
+    // `needsConversion` is safe in a dry run: it changes nothing while etcd's files are in the directory.
     if ((await ownId(fs, path)) === null) await needsConversion(fs, path);
     else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
     await access(path, constants.W_OK).catch((cause: unknown) => {
@@ -118,7 +119,10 @@ class ConversionCheck {
       );
   }
 
-  /** Opens the files anew for `use`. Resolves to null after adding a finding. */
+  /**
+   * Runs `use` on freshly opened files, and retries if etcd has written meanwhile. On failure, adds a finding and
+   * resolves to null.
+   */
   async #read<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
     const { fs, path } = this.#directory;
     for (let attempts = 1; ; attempts++) {

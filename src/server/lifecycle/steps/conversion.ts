@@ -12,7 +12,7 @@
  * the other voters have made it.
  *
  * A member that is interrupted in step 3 begins again. If the cluster has committed entries by then, the member cannot be told
- * from one that has voted and was put back to etcd's files. So it comes back as after a lost disk (P9, rejoin.ts).
+ * from one that has voted and was put back to etcd's files. So it comes back as after a lost disk (rejoin.ts).
  */
 import { readFile, stat } from "node:fs/promises";
 import { checkPeer, HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
@@ -54,7 +54,7 @@ import type { Conversion } from "../../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
-/** How long a member goes on answering after step 2, so that the others come to the same result. */
+/** How long a member keeps answering after it has compared the voters' data, so that they can reach the same result. */
 const LINGER_MS = 300;
 const LOG_INTERVAL_MS = 5000;
 
@@ -82,7 +82,7 @@ class ConvertingServer {
   readonly #log: Logger;
   readonly #stop: AbortSignal;
   readonly #voters: readonly Member[];
-  /** null during step 1. */
+  /** The converted cluster; null while etcd's files are being read. */
   #cluster: ConvertedCluster | null = null;
   #keepsEtcdIds = true;
 
@@ -94,7 +94,7 @@ class ConvertingServer {
     this.#voters = conversion.members.filter(({ voter }) => voter);
   }
 
-  /** Resolves to where etcd's files are then. */
+  /** Runs the conversion. Resolves to the path where etcd's files were set aside. */
   async run(): Promise<string> {
     const [server, { etcd }] = [this.#server, this.#conversion];
     const setAside = await holdingPort(server, () => this.#convertOwnData(), this.#handlers());
@@ -108,7 +108,10 @@ class ConvertingServer {
     });
   }
 
-  /** Resolves as `run`; to null if the server is too late, and must get the data from the leader. */
+  /**
+   * Converts the local data, and resolves to where etcd's files were set aside. Resolves to null if it is too late for
+   * that, and the data must come from the leader.
+   */
   async #convertOwnData(): Promise<string | null> {
     const { fs, stateDirectory, id, secretPath } = this.#server;
     const { etcd, members } = this.#conversion;
@@ -142,7 +145,8 @@ class ConvertingServer {
     if (auth === null || (isLate && this.#isVoter())) return null;
     if (isFirst && hasPasswords) {
       await this.#askVoters("have converted their files", async ({ clusterId, commitIndex }) => {
-        // From now on a voter is too late, and needs this server to run.
+        // Stop waiting once the cluster has committed entries: the remaining voters must rejoin, which needs this
+        // server to run.
         if (commitIndex > FIRST_POSITION.index) return "all";
         return clusterId !== "";
       });
@@ -161,7 +165,7 @@ class ConvertingServer {
     const { id, addresses, stateDirectory } = this.#server;
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
     const known = this.#conversion.members.map(({ address }) => address);
-    /** What has answered in the place of a member. Its name may be stale. */
+    /** The members at whose address a different server has answered, perhaps through stale DNS, with the reason to log. */
     const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
       const address = addresses.reached(member);
@@ -212,7 +216,8 @@ class ConvertingServer {
       }),
       CheckPeer: async (_, call) => {
         const { auth } = read().state;
-        // Without authentication and certificates, this port will serve a whole snapshot to anybody.
+        // Without authentication or certificates the users are no secret, because this port will serve a whole snapshot
+        // to any caller.
         const mayKnow =
           this.#server.authenticator.isFromServer(call) ||
           !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
@@ -249,7 +254,10 @@ function differenceOf(status: ServerStatus, { origin, identity }: ConvertedClust
   return null;
 }
 
-/** Without certificates or a given secret, only servers of one machine can prove that they are members (shared-secret.ts). */
+/**
+ * Throws if the members are on several machines, where they cannot authenticate each other without certificates or a
+ * configured secret.
+ */
 export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
   const areLocal = members.every(({ address }) => isLocalAddress(address));
   if (members.length === 1 || areLocal) return;
@@ -259,7 +267,10 @@ export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, member
   throw new RaftKvError("failedPrecondition", `${path} was not converted: ${why}; ${how}`);
 }
 
-/** etcd holds a lock on its database, which only Linux shows. Elsewhere its port and `requireUnchanged` must do. */
+/**
+ * Resolves to whether etcd has locked its database. Works only on Linux; elsewhere the port and `requireUnchanged`
+ * detect a running etcd.
+ */
 export async function isLocked(path: string): Promise<boolean> {
   const [locks, { dev, ino }] = await Promise.all([
     readFile("/proc/locks", "utf8").catch(() => ""),

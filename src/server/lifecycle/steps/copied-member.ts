@@ -1,7 +1,8 @@
 /**
- * Starts a member from a copy of its files (P20). It asks all voters what the original may have promised since (roll-call.ts). If some
- * stay silent, a copy starts with the risks of a snapshot of the volume: at once if a running majority has the entries up to its mark, or
- * else later if its files fit together. Any other one goes on asking in rebuilding.ts.
+ * Starts a member from a copy of its files (rule P20). It asks all voters what the original may have voted for or
+ * acknowledged since (roll-call.ts). If some do not respond, the copy starts with the same risks as a volume snapshot:
+ * at once if a running majority has the entries up to its end mark, or else later if its files are consistent. Any
+ * other copy keeps asking in rebuilding.ts.
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
@@ -27,7 +28,10 @@ import { holdingPort, type NewServer } from "./new-server.ts";
 import { mayNeedLogin } from "./saved-users.ts";
 import { type RollCall, callRoll } from "./roll-call.ts";
 
-/** Copies of several members end at different entries. If two older ones elected a leader, the newest would have another history (D5). */
+/**
+ * How long a copy waits for all voters. Copies end at different entries, and if two older ones elected a leader, the
+ * newest would diverge.
+ */
 const ROLL_CALL_MS = 5000;
 const RETRY_MS = 100;
 const IS_COPY =
@@ -41,7 +45,7 @@ interface CopiedServer extends NewServer {
   readonly process: ServerProcess;
 }
 
-/** Resolves to whether the files are a copy without damage. Changes no other files. */
+/** Prepares copied files for a start, and leaves original files alone. Resolves to whether they are a copy without damage. */
 export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const copy = await findCopy(fs, files);
@@ -62,21 +66,27 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   }
 }
 
-/** Resolves to null unless the files are a copy that lacks nothing but the answers of the voters. */
+/** Resolves to the recovery candidate of a copy that only awaits the voters' answers; otherwise to null. */
 export async function pendingCopy(server: CopiedServer): Promise<Assembly | null> {
   const copy = await findCopy(server.fs, server.files);
   return copy && assembleForStart(server, copy);
 }
 
-/** Only a force accepts a log that has lost synced entries by a truncation. */
+/**
+ * Finds the copy's recovery candidate. Resolves to null if a truncation has lost synced entries, which only a forced
+ * start accepts.
+ */
 async function assembleForStart({ fs, files }: CopiedServer, copy: CopiedFiles): Promise<Assembly | null> {
   const assembly = await assembleCopy(fs, files, copy);
-  // The padding is known only for the releases that record an origin.
+  // Detecting a truncation relies on the log's padding, which is known only for releases that record an origin.
   if (copy.mark.origin === undefined) return assembly;
   return assembly?.isTruncated && endsBefore(assembly.last, copy.mark) ? null : assembly;
 }
 
-/** Resolves to whether the roll call has a bound, and the copy is now the member's files. The caller holds the lock. */
+/**
+ * Adopts the copy if the term poll has bounded what the original may have acknowledged. Resolves to whether it did. The
+ * caller holds the lock.
+ */
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
   assembly: Assembly,
@@ -101,7 +111,8 @@ async function awaitVoters(server: CopiedServer, assembly: Assembly, copy: Copie
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + ROLL_CALL_MS; ; await pause(clock, RETRY_MS)) {
       const roll = await callRoll(server, clusterId, configuration);
-      // Files that were only touched may be a damaged original, which takes no such risk.
+      // A majority's answer suffices only for a certain copy. Files whose attributes alone have changed may be a
+      // damaged original.
       const majorityBound = copy.kind === "copy" ? roll.majorityBound : null;
       const isEnough = !roll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
       if (await adoptCopy(server, assembly, isEnough ? { ...roll, bound: majorityBound } : roll)) return;

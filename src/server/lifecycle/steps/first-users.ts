@@ -15,7 +15,7 @@ export function encodeUsers(auth: AuthState): string {
   return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
 }
 
-/** Throws RaftKvError. `address` is that of the sender. */
+/** Parses the result of `encodeUsers`. Throws a RaftKvError that names the sender's `address` if the users are invalid. */
 export function decodeUsers(text: string, address: string): AuthState {
   const loader = new AuthLoader();
   const sections = JSON.parse(text) as ReturnType<typeof authItems>;
@@ -34,7 +34,7 @@ export async function fetchUsers(
   address: string,
 ): Promise<void> {
   const member = await checkPeer(authenticator, address).catch((error: unknown) => {
-    // Earlier versions do not have the call.
+    // Earlier releases do not implement CheckPeer.
     if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
     throw error;
   });

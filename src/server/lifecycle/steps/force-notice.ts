@@ -1,4 +1,7 @@
-/** Shows the other members that this one is being forced, so that only one of several gets a cluster (model/force-guard.ts). */
+/**
+ * Announces that this member is forcing a new cluster, so that only one of several such members succeeds
+ * (model/force-guard.ts).
+ */
 import { remoteSource } from "../../../api/peer/member-files.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
@@ -8,7 +11,7 @@ import type { ServerProcess } from "../../options.ts";
 import { FORCE_NOTICE, type ForceNotice, readRecord } from "../facts/survey.ts";
 import { type NewServer, serveWaiting } from "./new-server.ts";
 
-/** Kubernetes caches a name for 30 s. */
+/** How long to wait for this pod's DNS name to be updated. Kubernetes caches a name for 30 s. */
 const STALE_NAME_MS = 35_000;
 const POLL_MS = 1000;
 

@@ -15,7 +15,7 @@ import { type ForceNotice, type Surveyor, takeSurvey } from "../facts/survey.ts"
 import { judgeForce } from "../model/force-guard.ts";
 import type { AutomaticIntent } from "../model/intent.ts";
 
-/** A member that takes longer counts as lost. */
+/** A peer that does not answer within this time counts as lost. */
 const ANSWER_TIMEOUT_MS = 10_000;
 const RIVAL_POLL_MS = 200;
 
@@ -37,7 +37,10 @@ interface SurvivingServer extends Surveyor, Place {
 /** Shows `notice` to the other members, with its later changes. */
 export type Announce = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
 
-/** Rejects as forceServerStorage, and with RaftKvError "failedPrecondition" if the guard objects. Sets `mark` then, and after a success. */
+/**
+ * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceServerStorage`, and with
+ * RaftKvError "failedPrecondition" if the peers' answers forbid it.
+ */
 export async function forceNewCluster(
   server: SurvivingServer,
   mark: ForceMark,
@@ -56,7 +59,10 @@ export async function forceNewCluster(
   if (bump === 0) log.warn(UNBUMPED_RISK);
 }
 
-/** On a platform the files become pending, and the record decides between rivals. Rejects with RaftKvError. */
+/**
+ * Forces a new cluster for a recovery order. On a platform the files stay pending until they win the cluster record.
+ * Rejects with RaftKvError.
+ */
 export async function forceByOrder(
   server: SurvivingServer,
   { platform, self }: AutomaticIntent,
@@ -82,7 +88,7 @@ export async function forceByOrder(
   logForced(log, forced, clusterId, "The other members join by themselves");
 }
 
-/** Resolves to why the force is refused, or to null, when no other member that is being forced can still win. */
+/** Surveys the peers until no concurrent forced start can still win. Resolves to why this one is refused, or to null. */
 async function askGuard(
   server: SurvivingServer,
   former: FormerCluster,

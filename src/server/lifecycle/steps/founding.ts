@@ -1,6 +1,7 @@
 /**
- * Begins a cluster on a platform (M8). One member creates pending files with a new cluster id, swaps the record, and only then runs.
- * So the record never names a cluster that had no files, and of two founders only one ever serves.
+ * Bootstraps a cluster on a platform such as Kubernetes (rule M8). One member creates pending files with a new cluster
+ * id, updates the cluster record by compare-and-swap, and only then runs. So the record never names a cluster without
+ * files, and if two members bootstrap, only one ever serves.
  */
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -17,7 +18,7 @@ import { createOrLeaveNothing } from "./bootstrap.ts";
 import { type NewServer, checkDisk } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
 
-/** Creates the pending files of a cluster of one. `inEmptyDirectory` puts present files away, and calls its argument. */
+/** Creates the pending files of a cluster of one. `inEmptyDirectory` sets existing files aside, and calls its argument. */
 export async function foundAlone(
   server: NewServer & ServerProcess,
   { address }: PeerName,
@@ -52,7 +53,10 @@ export async function foundAlone(
   else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
 }
 
-/** Lets the record name the cluster of pending files. Rejects with RaftKvError if it has changed, or the outcome is unknown. */
+/**
+ * Enters the pending files' cluster in the cluster record. Rejects with RaftKvError if the record has changed, or the
+ * outcome is unknown.
+ */
 export async function recordCluster(
   server: NewServer & ServerProcess,
   intent: AutomaticIntent,

@@ -3,13 +3,13 @@
  *
  * The cluster may have had a member of this id that was removed and has lost its disk. A server that starts empty in
  * its place could vote a second time in a term, or elect a leader that lacks entries which the old one acknowledged
- * (P9). So:
+ * (rule P9). So:
  *   1. Listen on the server's port: its old process has ended, and no other one can start.
  *   2. Find the leader. With a majority it confirms that it leads, and up to which index J the log is committed
  *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
  *      contain this id, except as a non-voter that has never started (api/members.ts).
  *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
- *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (P18).
+ *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (rule P18).
  *
  * Why this is safe: up to term T this server votes for no other one. After T there are two kinds of candidates.
  * One whose log reaches J knows that the old member was removed. It counts this id only after it has been added again,
@@ -35,7 +35,7 @@ import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
-/** Enough for an election, if a majority of the cluster is running. */
+/** How long to look for the leader. It allows for an election, if a majority is running. */
 const FIND_LEADER_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 1000;
 const RETRY_MS = 50;
@@ -95,7 +95,7 @@ async function findLeader(
   }
 }
 
-/** Returns why there is no confirmed leader, if there is none. */
+/** Makes one attempt to find and confirm the leader. Resolves to the reason if it fails. */
 async function askOnce(
   server: NewServer,
   contacts: readonly string[],
@@ -108,7 +108,7 @@ async function askOnce(
   );
   const meant = ofMeantCluster(running, contacts);
   if (meant === null) return `the servers at ${contacts.join(", ")} belong to different clusters`;
-  // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
+  // Prefer contacts that know a leader: a removed server knows none, but may have a later term than the cluster.
   const [latest] = meant.toSorted(
     (a, b) => Number(leaderOf(b) !== null) - Number(leaderOf(a) !== null) || b.term - a.term,
   );
@@ -127,7 +127,8 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
 }
 
 /**
- * Asks for the status only after ReadIndex, so that the configuration in it is not older than the confirmation.
+ * Confirms a leader, or resolves to why that failed. Asks for the status only after ReadIndex, so that the
+ * configuration in it is not older than the confirmation.
  * A leader that has just been elected may not have committed the log up to its read index yet. Until then a removal
  * in it could still be undone.
  */

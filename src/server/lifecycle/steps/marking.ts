@@ -12,7 +12,10 @@ import type { Action } from "../model/step.ts";
 
 export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
 
-/** After "fence", rejects with why the member stops. Whether an order was refused shows at the next reading. */
+/**
+ * Stores the step's result. After "fence", rejects with why the member stops. A lost race for the cluster record shows
+ * only at its next read.
+ */
 export async function saveMark(place: Place, step: MarkStep, facts: Facts): Promise<void> {
   const { fs, stateDirectory } = place;
   const { clusterId, id } = filesOf(facts);

@@ -37,22 +37,22 @@ export interface NewServer extends TlsPorts {
   readonly system: System;
   readonly fs: FileSystem;
   readonly stateDirectory: string;
-  /** Absolute. */
+  /** The absolute path of the shared secret's file. */
   readonly secretPath: string;
   readonly id: MemberId;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
-  /** Where it will listen. */
+  /** The hosts on which the peer port listens. */
   readonly hosts: readonly string[];
   readonly port: number;
   readonly further?: NonNullable<Listening["further"]>;
-  /** Those of its process. Absent: its ports close when it has its files. */
+  /** The process's open ports. If absent, the ports are closed once the files exist. */
   readonly openPorts?: OpenPorts;
-  /** That of its process. Absent: no events are recorded. */
+  /** The process's event journal. If absent, no events are recorded. */
   readonly journal?: Pick<Journal, "keep" | "events">;
   /** Decides who may call while the port is held. Absent: there are no users. */
   readonly authority?: Authority;
-  /** For the calls that are answered meanwhile. */
+  /** Settings for the calls that are answered before the files exist. */
   readonly options?: PortPolicy &
     Pick<ServerOptions, "clientPorts" | "sites" | "version" | "intent" | "requestLimits" | "servesJson">;
 }
@@ -141,7 +141,10 @@ export async function serveWaiting(
   }
 }
 
-/** Where JSON is disabled, it serves only to ask why the member waits. Any other call would be held, and served later. */
+/**
+ * Returns a waiting member's HTTP handler. Where the JSON API is disabled, only Status gets through: other calls would
+ * be held, and served later.
+ */
 function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
   const serviceWith = (servesJson: boolean): HttpHandler =>
     httpService({
@@ -165,7 +168,7 @@ function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcSe
 export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
   const { stateFileTemporary } = serverFiles(stateDirectory, id);
   await makeDirectoryDurably(fs, stateDirectory);
-  // After a power loss during a rename, the name may still belong to the state file.
+  // Remove the temporary name first: after a power loss during a rename, it may still link to the state file.
   await removeFile(fs, stateFileTemporary, "noData");
   await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
   await fs.syncFile(stateFileTemporary);
@@ -180,7 +183,7 @@ export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStat
   return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
 }
 
-/** Clients of etcd try again after this error. After UNIMPLEMENTED they would give up. */
+/** Throws "no leader", which etcd's clients retry. After UNIMPLEMENTED they would give up. */
 function refuseWithoutLeader(): never {
   throw etcdError("no leader");
 }

@@ -1,4 +1,4 @@
-/** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (I9). starting-over.ts does it. */
+/** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (rule I9). starting-over.ts does it. */
 import { nextPoll, type Clock } from "../../../base/clock.ts";
 import { bytesToInstall } from "../../../engine/node/upkeep/disk-policy.ts";
 import type { DiskSpace } from "../../../engine/node/upkeep/disk-space.ts";
@@ -7,9 +7,12 @@ import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { MIN_VOTERS } from "../../../health/advice.ts";
 
 const LOOK_MS = 1000;
-/** A checkpoint or a collection of its own may still make room. */
+/** How long a follower must be stuck first, because a checkpoint or garbage collection may still free space. */
 const PATIENCE_MS = 10_000;
-/** For a member that began empty in this process. Each time costs a transfer. */
+/**
+ * A member that has started empty waits this long before it discards its files again, because each time costs a
+ * snapshot transfer.
+ */
 const REPEAT_MS = 600_000;
 
 export type OtherVoter = Pick<
@@ -36,7 +39,7 @@ export interface Follower {
   readonly freeBytes: () => Promise<number>;
   /** Resolves to the free space plus the size of the member's files. */
   readonly emptyDiskBytes: () => Promise<number>;
-  /** Resolves to null for each one that does not answer. */
+  /** Resolves to the status of each other voter, with null for those that do not respond. */
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
   /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
   readonly isLeaderIntact: () => Promise<boolean>;
@@ -56,7 +59,8 @@ export async function untilOutgrown(follower: Follower, stop: AbortSignal): Prom
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
     if (clock.nowMs() < stuck.sinceMs + PATIENCE_MS) continue;
     const others = await follower.askOtherVoters();
-    // A leader keeps its log for a follower with a full disk, so it may never offer the snapshot.
+    // Take the snapshot's size from the leader's status: it keeps its log for a follower with a full disk, so it may
+    // never offer the snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
     const neededBytes = bytesToInstall(snapshotBytes);
@@ -84,7 +88,7 @@ function obstacleAmong(others: readonly (OtherVoter | null)[], voters: number, i
     return "another member would send its whole log instead of a snapshot";
   if (voting.some(({ damagedValues = 0, alarms }) => damagedValues > 0 || alarms?.includes("CORRUPT")))
     return "another member has damaged data, and these files may have the last copy";
-  // They must also elect a leader without this member.
+  // The other voters must also be able to elect a leader without this member.
   const able = voting.filter(
     ({ diskFull, stall, lastApplied }) => !diskFull && !stall && lastApplied >= index,
   );

@@ -1,5 +1,6 @@
 /**
- * Starts a member whose files are damaged (P4) or retired (P18). It holds its ports, supplies the other members from its files, and tries
+ * Starts a member whose files are damaged, or retired by a later incarnation (rules P4, P18). It holds its ports,
+ * supplies the other members from its files, and tries
  * these in turn until one succeeds. For retired files there is only the third.
  *
  *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
@@ -7,7 +8,7 @@
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
  *   4. Without a leader, replace a lost state file when all voters answer (roll-call.ts).
  *
- * A copy of a running member begins each attempt with that roll call (copied-member.ts).
+ * A copy of a running member begins each attempt with that term poll (copied-member.ts).
  *
  * Until then it gives up none of its files: they may have the last copy of an entry.
  */
@@ -56,13 +57,13 @@ import { callRoll } from "./roll-call.ts";
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
-/** Short, because the others may be unable to elect a leader until the next attempt has rebuilt this member. */
+/** The search for a leader is short, because there may be none until the next attempt has rebuilt this member. */
 const FIND_LEADER_MS = 2000;
 const RETIRED =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const WAITING =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
-/** Members with --auto-join ignore --force-new-cluster. */
+/** The advice for members with --auto-join, which ignore --force-new-cluster and need a recovery order. */
 const BY_ORDER = "run the command that the members log when they have no leader";
 
 export interface DamagedServer extends NewServer {
@@ -81,7 +82,10 @@ export async function replaceRetired(server: DamagedServer): Promise<void> {
   );
 }
 
-/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data. */
+/**
+ * Repairs damaged files. Resolves to false if there is no damage. Rejects with the damage if no other member can have
+ * the data.
+ */
 export async function rebuild(server: DamagedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
@@ -92,20 +96,20 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: Damage | null = damage;
-    // The mark of a copy may name entries that no other copy has. Abstaining until then would never end.
+    // Skip `cutLostEnd` for a copy: its end mark may name entries that no member has, so it would abstain for ever.
     const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
     for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null) await rebuildFromOthers(server, left);
     const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
-    // For a missing file, the copy is of the state file that names it.
+    // Mention the saved copy only if it is of the damaged file. For a missing file, the state file was saved instead.
     const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
     const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
-    // Otherwise `mv` would put the missing directory inside of this one.
+    // Remove the directory created above, or an operator's `mv` would put the missing directory inside it.
     if (!hadDirectory) {
       await removeFile(fs, files.lock, "noData");
       await fs.removeDirectory(files.directory);
@@ -116,7 +120,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   }
 }
 
-/** Rejects with the error of `damage` if the member knows no other one. */
+/** Retries until peers have supplied the data. Rejects with `damage.error` if no peer is known. */
 async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise<void> {
   const { fs, files, id, process } = server;
   const isRetired = damage.error instanceof RetiredFilesError;
@@ -170,7 +174,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   );
 }
 
-/** Resolves to null when the files are usable, or else to what the member waits for. */
+/** Tries once to rebuild from peers or to rejoin. Resolves to null on success, or else to what the member waits for. */
 async function attempt(
   server: DamagedServer,
   recoverable: RecoverableState,
@@ -218,7 +222,7 @@ async function attempt(
   }
 }
 
-/** Resolves as `attempt`. */
+/** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
 async function attemptCopy(server: DamagedServer, copy: Assembly): Promise<string | null> {
   const roll = await callRoll(server, copy.state.identity.clusterId, copy.configuration);
   if (await adoptCopy(server, copy, roll)) return null;
@@ -228,7 +232,10 @@ async function attemptCopy(server: DamagedServer, copy: Assembly): Promise<strin
   return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
 }
 
-/** Does step 4. Resolves to whether the files are usable. */
+/**
+ * Replaces a lost state file if there is no leader and all voters report their terms. Resolves to whether the files are
+ * usable.
+ */
 async function attemptLostState(
   server: DamagedServer,
   { state, configuration }: RecoverableState,
@@ -245,7 +252,7 @@ async function attemptLostState(
   return (await findDamage(fs, files, id)) === null;
 }
 
-/** Returns whether `other` has every committed entry, because no majority is without it. */
+/** Returns whether `other` has every committed entry, because it is part of every majority. */
 function vouchesFor(id: MemberId, other: ServerStatus): boolean {
   const voters = other.members.filter((member) => member.voter && member.id !== id);
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
@@ -274,7 +281,7 @@ async function contactsOf(server: DamagedServer, configuration: Configuration): 
   return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
 }
 
-/** Beginning empty needs less disk space. */
+/** Treats a full disk as a failed rebuild, because the fallback of rejoining empty needs less space. */
 function falseIfDiskFull(error: unknown): false {
   if (isDiskFull(error)) return false;
   throw error;

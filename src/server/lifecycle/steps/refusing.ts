@@ -75,7 +75,7 @@ export class OtherIdError extends Error {}
 
 /**
  * Logs the flags that have no effect on existing files. They are no error, because a service manager starts a member with the same flags
- * every time (B4). Rejects with RaftKvError "failedPrecondition" if they name another cluster.
+ * every time. Rejects with RaftKvError "failedPrecondition" if they name another cluster.
  */
 export async function reviewFlags(
   { fs, stateDirectory, log }: Place & { readonly log: Logger },
@@ -99,7 +99,8 @@ export async function reviewFlags(
     log.warn(`--rejoin has no effect: ${stateDirectory} already has data`);
   }
   if (force !== null && lastForce === "done") mark.logIgnored(log);
-  // A start without the flag ends a refusal here, because a damaged member may never get to open its files.
+  // A start without --force-new-cluster clears a stored refusal already here, because a damaged member may never open
+  // its files.
   if (force === null && lastForce === "refused" && fs.exists(files.lock)) {
     const lock = await takeLock(fs, files, id);
     await mark.clear().finally(() => lock.release());

@@ -1,5 +1,5 @@
 /**
- * Replaces a member that has lost its disk, or whose files are damaged, by an empty server of the same id (P9).
+ * Replaces a member that has lost its disk, or whose files are damaged, by an empty server of the same id (rule P9).
  *
  * The old server's votes are forgotten, and so are entries that it acknowledged. An ordinary empty server could vote a
  * second time in a term, or elect a leader that lacks those entries. So:
@@ -9,10 +9,11 @@
  *   3. Create the files with that incarnation and the leader's term. The server abstains until its log has J (HardState).
  *
  * Why this is safe: every majority includes one of the members that have committed J, and that one denies its vote to a log without J
- * (Raft §5.4.1). So every later leader has J. The old files never get J, and never vote for a candidate that has it (P18). So their votes
+ * (Raft §5.4.1). So every later leader has J. The old files never get J, and never vote for a candidate that has it (rule P18). So their votes
  * elect no further leader, also if they come back. With J, the new files have every entry that the old ones have helped to commit.
  *
- * The leader stays, so writes go on meanwhile.
+ * For example, server 2 of three loses its disk. Servers 0 and 1 commit entry 500, which gives it incarnation 500. It
+ * starts empty, and votes again once it has entry 500. The leader stays, so writes go on meanwhile.
  *
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
  * file. The next start treats that as damage (rebuilding.ts).
@@ -41,7 +42,7 @@ import { MIN_VOTERS } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 
 const ANSWER_TIMEOUT_MS = 5000;
-/** Enough for an election, if a majority of the cluster is running. */
+/** How long to look for the leader. It allows for an election, if a majority is running. */
 const FIND_LEADER_MS = 10_000;
 const RETRY_MS = 100;
 
@@ -57,7 +58,7 @@ export interface DamagedCluster {
   readonly clusterId: string;
   /** All voters, the lost server among them. */
   readonly members: Configuration;
-  /** The clusters that it has replaced, whose members then stop when they meet this server. */
+  /** The clusters that this one has replaced. Their members stop when they reach this server. */
   readonly formerClusters?: readonly string[];
 }
 
@@ -79,13 +80,17 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
       { hardState },
     );
   };
-  // A leader with a damaged value sends no checkpoint until every member has answered, and may commit nothing before that (G11).
+  // Answer FetchValues meanwhile: a leader with a damaged value may send no checkpoint and commit nothing until every
+  // member has answered.
   await holdingPort(server, create, {
     FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
   });
 }
 
-/** Does step 2, and resolves to what the new state file must have. The caller holds the server's port. Rejects as `rejoin`. */
+/**
+ * Gets a new incarnation from the leader, and resolves to the content of the new state file. The caller holds the
+ * server's port. Rejects like `rejoin`.
+ */
 export async function planRejoin(
   server: NewServer,
   cluster: DamagedCluster,
@@ -136,14 +141,14 @@ async function askVoters(
   const others = members.filter((member) => member.id !== id);
   const answers = answersOf(await askAll(others, ask));
   const voters = answers.filter((answer) => typeof answer !== "string");
-  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  // The member may still run elsewhere: binding its port rules that out only on the machine that has its address.
   const listed = memberOf(voters[0]?.members ?? [], id);
   const original = listed === null ? "" : await ask(listed);
   if (typeof original !== "string") throw new DuplicateError(id, original.address);
   return { voters, absent: answers.filter((answer) => typeof answer === "string") };
 }
 
-/** Resolves to the reason if the leader refuses. */
+/** Asks the leader to commit a new incarnation. Resolves to the new state, or to the reason for a refusal. */
 async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
   const { id, authenticator } = server;
   const { clusterId, address } = leader;
@@ -174,7 +179,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
   }
 }
 
-/** See legacy/rejoin-by-term.ts. */
+/** Plans a rejoin at a cluster version without incarnations (legacy/rejoin-by-term.ts). */
 async function planByTerm(
   server: NewServer,
   { clusterId, members: named }: DamagedCluster,
@@ -188,7 +193,8 @@ async function planByTerm(
   checkVoters(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await fetchUsers(server, clusterId, latest.address);
-  // The new term would depose the leader, and stop all writes for an election timeout. A transfer reaches that term at once.
+  // Transfer leadership to reach the next term at once. The rejoining member's term would otherwise depose the leader,
+  // and stop writes for an election timeout.
   const [leader, successor] = [true, false].map((leads) =>
     voters.find(({ role }) => (role === "leader") === leads),
   );
@@ -205,7 +211,10 @@ async function planByTerm(
   return { identity: { clusterId, serverId: id, members, ...since, ...sharedIdentity(latest) }, hardState };
 }
 
-/** No majority has counted on a learner, so any number of voters can give it new files. With --auto-join, it gets its first ones so. */
+/**
+ * Returns whether this is an --auto-join learner, which also gets its first files by a rejoin. It needs no minimum of
+ * voters, because no majority has relied on it.
+ */
 function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
   return options?.intent.kind === "automatic" && memberOf(members, id)?.voter !== true;
 }
@@ -229,7 +238,7 @@ function checkVoterCount(id: MemberId, voters: number): void {
   );
 }
 
-/** Another way back may work, which next-step.ts adds to the message. */
+/** Returns a NoFilesError, so that next-step.ts adds another way to recover to its message. */
 function tooFewVoters(id: MemberId, why: string): RaftKvError {
   return new NoFilesError(refusal(id, why).message);
 }

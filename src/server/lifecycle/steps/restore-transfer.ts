@@ -1,4 +1,4 @@
-/** Carries a backup to the member that waits for it. The volume of an archive can often be mounted in only one pod. */
+/** Sends a backup to the member that waits to restore it, because an archive's volume can often be mounted in only one pod. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { pause } from "../../../base/clock.ts";
@@ -11,14 +11,14 @@ import type { RestoreArgs } from "../../../../proto/raft.ts";
 const CHUNK_BYTES = 256 * 1024;
 const CALL_TIMEOUT_MS = 30_000;
 const POLL_MS = 2000;
-/** After the backup was read, which may be expensive. */
+/** The pause after a transfer. It is long because reading the backup may be expensive. */
 const RETRY_MS = 15_000;
 
 export interface RestoreSender {
   /** The peer port of the first member. */
   readonly address: string;
   readonly dialer: Dialer;
-  /** A sender that is left from an earlier order must not answer a later one with its old choice of a backup. */
+  /** The recovery order that this backup is for, so that a leftover sender cannot answer a later order with the wrong backup. */
   readonly order: string;
   readonly log: Logger;
   readonly newId: () => string;
@@ -73,7 +73,7 @@ async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffe
 export class RestoreReceiver {
   readonly path: string;
   readonly #fs: FileSystem;
-  /** "": no backup is wanted. */
+  /** The recovery order whose backup is expected; "" if there is none. */
   #order = "";
   #transfer: { readonly id: string; bytes: number; isComplete: boolean } | null = null;
   #lastStep: Promise<unknown> = Promise.resolve();
@@ -102,7 +102,7 @@ export class RestoreReceiver {
     return this.expect(order === this.#order ? order : "");
   }
 
-  /** Rejects with RaftKvError. */
+  /** Stores one chunk of the backup. Rejects with RaftKvError if it is unexpected or out of sequence. */
   receive({ order, transferId, offset, data, isComplete }: RestoreArgs): Promise<void> {
     return this.#inTurn(async () => {
       if (this.#order === "" || order !== this.#order || this.isComplete)

@@ -17,7 +17,7 @@ import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
 const LOG_INTERVAL_MS = 2000;
 
-/** `source` is an archive, or the path of a snapshot. Rejects as openSnapshotSource and openArchiveSource. */
+/** Opens a backup: an archive, or the path of a snapshot. Rejects like `openSnapshotSource` and `openArchiveSource`. */
 export async function openBackup(
   { fs, id, stateDirectory }: Pick<NewServer, "fs" | "id" | "stateDirectory">,
   source: ArchiveSource | string,
@@ -33,7 +33,8 @@ export async function openBackup(
     log.info("restoring from an archive", { step: text });
     logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
   };
-  // Beside the member's files, so that segments can be moved there. An earlier restore may have been killed.
+  // Work beside the member's files, so that segments can be moved by a rename. First clear what a killed restore has
+  // left.
   const directory = `${stateDirectory}/restoring_${id}`;
   const remove = async (): Promise<void> => {
     for (const name of (await fs.listDirectory(directory)) ?? [])
@@ -76,7 +77,10 @@ export function logRestored(
   if (bump === 0) log.warn(UNBUMPED_RISK);
 }
 
-/** Returns what to add to the refusal of a member that waits with other `peers`; "" unless it has read another state of an archive. */
+/**
+ * Returns extra advice if a peer's bootstrap settings (`peers`) show that it has read another state of the archive;
+ * otherwise "".
+ */
 export function sameStateAdvice(backup: RestoreSource | null, peers: string): string {
   if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";
   const why = "An archive that still grows, or a relative time, gives each member another state";

@@ -1,17 +1,20 @@
 /**
- * Lets a member that has forgotten votes or entries take part again without a leader, when all other voters answer (P21). They answer
+ * The term poll lets a member that has forgotten votes or entries take part again without a leader, when all other
+ * voters answer (rule P21). They answer
  * from their files, so those that wait for a rebuild count, too.
  *
  * Votes. A candidate saves its term before it asks for votes. So the member has voted, and followed a leader, only in terms that some voter
  * has saved. It takes the highest one, and gives no further vote in it. Its earlier process has ended, because this one holds the port.
  * The candidate may have lost its state file as well, so such a member also skips more terms than it can have forgotten (lost-state.ts).
  *
- * Entries. The member needs a bound for what it may have acknowledged. Below that bound it neither stands nor votes (P17).
+ * Entries. The member needs a bound for what it may have acknowledged. Below that bound it neither campaigns nor votes (rule P17).
  *   a lost state file   The mark of the log's end is the bound, as at any start.
  *   a copy              The original has gone on. Each entry that it has helped to commit is also at another voter, unless that is a copy,
  *                       too. So the bound is the most complete log that any voter has, or knows that it has lost.
  *
- * An ordinary election follows. A log that reaches all bounds gets every vote. A log that lacks a committed entry gets no majority, because
+ * For example, a copy ends at entry 90 in term 4, and the other voters report terms 5 and 6 and logs up to 100 and 120.
+ * It takes term 6, and its bound is entry 120. An ordinary election follows. A log that reaches all bounds gets every
+ * vote. A log that lacks a committed entry gets no majority, because
  * each majority has a member whose log or bound includes the entry (Raft §5.4.1).
  */
 import type { Configuration } from "../../../engine/raft/configuration.ts";
@@ -24,7 +27,7 @@ import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
 import { holdersAmong } from "../model/facts.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
-/** A voter counts as running after this time. Until then, the silent ones may be starting together with it. */
+/** The uptime after which a voter counts as running. Before that, the unreachable voters may just be starting with it. */
 const STARTING_MS = 1000;
 
 export interface RollCall {
@@ -40,7 +43,7 @@ export interface RollCall {
 
 interface Answer extends Pick<RollCall, "bound"> {
   readonly term: Term;
-  /** null: the voter waits, too. */
+  /** The voter's status; null if it is not serving either. */
   readonly status: ServerStatus | null;
 }
 

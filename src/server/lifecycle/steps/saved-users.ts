@@ -17,7 +17,7 @@ import type { Entry } from "../../../engine/raft/entry.ts";
 import type { RecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import type { NewServer } from "./new-server.ts";
 
-/** Rejects with RaftKvError. */
+/** Resolves to the users at startup, and rewrites a damaged users file. Rejects with RaftKvError if that is not safe. */
 export async function usersAtStart(
   server: ServerProcess,
   fs: FileSystem,
@@ -25,7 +25,8 @@ export async function usersAtStart(
 ): Promise<AuthState> {
   const { stateDirectory } = server.options;
   const { identity } = recovered;
-  // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
+  // Prefer the latest users of any server in the directory: this one may have been down when authentication was
+  // enabled. If a file is damaged, try this server's own.
   const read = (): Promise<AuthState> =>
     latestUsers(fs, stateDirectory, identity.clusterId).catch(() => savedUsers(fs, stateDirectory, identity));
   try {
@@ -41,7 +42,7 @@ export async function usersAtStart(
   }
 }
 
-/** Resolves to null if no member returns its users. */
+/** Fetches the latest users from the other members. Resolves to null if none returns them. */
 async function usersOfOthers(
   { authenticator, addresses }: ServerProcess,
   recovered: Recovered,
@@ -50,13 +51,13 @@ async function usersOfOthers(
   const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.reached(member)));
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
-    // Without authentication, the users can wait for the log.
+    // With authentication disabled it is safe to start without users, which the log then supplies.
     return answer.authEnabled ? decodeUsers(answer.users, addresses.reached(member)) : new AuthState();
   });
   return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
 
-/** Returns the users of the snapshot, if the member applies all its later changes of them before it opens its ports; otherwise null. */
+/** Returns the snapshot's users if every later change to them is replayed before the ports open; otherwise null. */
 function usersBeforeReplay({ hardState, snapshot, log, committed }: Recovered): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
   const isUncertain =
@@ -73,7 +74,7 @@ export async function mayNeedLogin(
 ): Promise<boolean> {
   const saved = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
   if (saved === null || saved.isEnabled) return true;
-  // The users file may be missing.
+  // The users file may be missing, so check the snapshot and the log for users too.
   if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
     return true;
   const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));

@@ -1,6 +1,6 @@
 /**
- * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (I9, P9).
- * outgrown-disk.ts decides when, after it has read every value of that snapshot at the leader (P15).
+ * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (rules I9, P9).
+ * outgrown-disk.ts decides when, after it has read every value of that snapshot at the leader (rule P15).
  */
 import { NO_USERS } from "../../../auth/guard.ts";
 import { describeError, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
@@ -25,7 +25,10 @@ import { removeFile } from "../../../engine/storage/fs/removal.ts";
 const STATUS_TIMEOUT_MS = 2000;
 const NO_ROOM = "the leader's snapshot does not fit beside the files of this member";
 
-/** Resolves after `stop`. Rejects with NeedsRebuildError when it has called `halt`, and the process must start again. */
+/**
+ * Watches for a snapshot that does not fit, until `stop`. If there is one, calls `halt`, discards the files, and rejects with
+ * NeedsRebuildError to restart.
+ */
 export async function startOverIfOutgrown(
   process: ServerProcess,
   member: MemberFiles,
@@ -70,7 +73,8 @@ async function giveUpFiles(
 ): Promise<void> {
   const { id, stateDirectory, listening } = process.options;
   const files = serverFiles(stateDirectory, id);
-  // Nothing is written before the other members have passed the checks. After a crash, a missing segment counts as damage.
+  // Delete segments when a write finds the disk full. No write comes before the peers have passed the checks, and after
+  // a crash a missing segment counts as damage.
   const fs = retryingFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
     if (name === undefined) throw error;
@@ -78,7 +82,7 @@ async function giveUpFiles(
   });
   const server = { ...process, ...listening, fs, id, stateDirectory };
   const kept = new Set(process.incidents.keptDirectories().map(({ path }) => path));
-  // Only members are admitted meanwhile.
+  // Enable authentication without users, so that only members are admitted during the rejoin.
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
   try {
