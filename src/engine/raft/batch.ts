@@ -32,7 +32,7 @@ export type LogWrite =
 
 /** What has to become durable, in this order: the hard state, then the writes one after the other. */
 export interface Persist {
-  /** null: unchanged. */
+  /** The new term and vote, or null if they are unchanged. */
   readonly hardState: HardState | null;
   readonly writes: readonly LogWrite[];
 }
@@ -65,38 +65,38 @@ export interface ReadOutcome {
 export interface EntryLimits {
   readonly through: LogIndex;
   readonly maxEntries: number;
-  /** A larger entry is read alone. */
+  /** The size limit. A single entry that exceeds it is still returned. */
   readonly maxBytes: number;
 }
 
 /** Asks for entries that are only on disk (fetches.ts). */
 export interface Fetch extends EntryLimits {
   readonly from: LogIndex;
-  /** The follower that lacks the entries. null: this server applies them, after its start. */
+  /** The follower that needs the entries, or null if this server needs them to replay its own log. */
   readonly follower: MemberId | null;
-  /** The limit of each AppendEntries that carries them. */
+  /** The size limit of each AppendEntries that will carry the fetched entries. */
   readonly messageBytes: number;
 }
 
 export interface FetchedEntries {
   readonly previous: SnapshotPosition;
-  /** At least one. */
+  /** One or more consecutive entries that follow `previous`. */
   readonly entries: readonly Entry[];
 }
 
 export interface Batch {
   readonly requests: readonly OutgoingRequest[];
   readonly replies: readonly OutgoingReply[];
-  /** null: nothing to write. */
+  /** What must be written to disk, or null if there is nothing. */
   readonly persist: (Persist & { readonly sequence: number }) | null;
   /** The snapshot that replaces the state, or null. The driver has it: it came with an InstallSnapshot request. */
   readonly install: SnapshotPosition | null;
   /** The outcomes of calls of Raft.read, one for each. */
   readonly reads: readonly ReadOutcome[];
-  /** Contiguous with the committed entries of earlier batches. */
+  /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /** Entries to read from the disk, at any time. Each fetch needs one call of Raft.fetched. */
   readonly fetches: readonly Fetch[];
-  /** In the order in which they happened. */
+  /** Events for logs and traces, oldest first. */
   readonly events: readonly RaftEvent[];
 }

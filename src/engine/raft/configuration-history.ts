@@ -12,10 +12,10 @@ interface Version {
 
 /**
  * All configurations in one server's log, starting with the one of its snapshot. The latest is in effect, committed or
- * not (dissertation §4.1). When its entry is truncated, the previous one is in effect again (M3).
+ * not (dissertation §4.1). When its entry is truncated, the previous one is in effect again.
  */
 export class ConfigurationHistory {
-  /** Ascending by index; never empty. */
+  /** The configurations by ascending log index. The list is never empty. */
   #versions: Version[];
 
   /**

@@ -5,14 +5,14 @@
  */
 import type { Member, MemberId } from "./entry.ts";
 
-/** Ascending by id. Empty: the server waits to be added to a cluster. */
+/** The members, by ascending id. It is empty while a server waits to be added to a cluster. */
 export type Configuration = readonly Member[];
 
-/** A change by one server. */
+/** A single-server membership change. */
 export type ConfigurationChange =
   /** Adds a non-voter, which then catches up. */
   | { readonly kind: "add"; readonly id: MemberId; readonly address: string; readonly incarnation?: number }
-  /** Retires the files of a member. Its next incarnation is the index of this entry. The voters stay the same. */
+  /** Invalidates a member's old data directory. Its new incarnation is this entry's index. The voters stay the same. */
   | { readonly kind: "reincarnate"; readonly id: MemberId }
   /** Makes a voter of a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: MemberId }
@@ -22,13 +22,13 @@ export type ConfigurationChange =
 
 /** Why a change was refused. Nothing was changed. */
 export type ChangeRefusal =
-  /** M1: this leader's no-op is not committed yet, or too few voters of the new configuration hold it. Retry soon. */
+  /** This leader's no-op is not committed yet, or too few voters of the new configuration hold it. Retry soon. */
   | "notReady"
-  /** M2: the previous change is not committed yet. */
+  /** The previous change is not committed yet. */
   | "inProgress"
   /** Leadership is being transferred. */
   | "transferring"
-  /** "add": it is already a member. */
+  /** The server to add is already a member. */
   | "member"
   /** "add", "move": another member has that address. */
   | "addressTaken"
@@ -36,9 +36,9 @@ export type ChangeRefusal =
   | "tooMany"
   /** "promote", "move", "reincarnate", "remove": there is no such member. */
   | "unknownMember"
-  /** "promote": it is already a voter. */
+  /** The server to promote is already a voter. */
   | "voter"
-  /** "promote": it lags by more than an election timeout, or does not respond. */
+  /** The server to promote lags by more than an election timeout, or does not respond. */
   | "notCaughtUp"
   /** "remove": the cluster would have no voters. */
   | "lastVoter"
@@ -57,7 +57,7 @@ export function memberOf(configuration: Configuration, id: MemberId): Member | n
   return configuration.find((member) => member.id === id) ?? null;
 }
 
-/** Returns the field of a Member, which is absent for the first incarnation. */
+/** Returns the `incarnation` property to spread into a Member. It is omitted for the first incarnation. */
 export function incarnationField(incarnation: number = 0): Pick<Member, "incarnation"> {
   return incarnation === 0 ? {} : { incarnation };
 }

@@ -15,17 +15,17 @@ interface Mark {
  * the next sequence number and hands it to the driver. Groups become durable in that order.
  */
 export class Durability {
-  /** The group that is being collected. */
+  /** The writes collected for the next group commit. */
   #hardState: HardState | null = null;
   #writes: LogWrite[] = [];
-  /** The entries of its last append, which later ones join. */
+  /** The entries of the pending group's last append. Further appends are merged into it. */
   #appended: Entry[] = [];
   #takenSequence = 0;
   #persistedSequence = 0;
-  /** The group with the latest hard state. */
+  /** The sequence number of the write group that contains the latest hard state. */
   #hardStateSequence = 0;
   #durableIndex: LogIndex;
-  /** Ascending; one for each group that extends the log and is not durable yet. */
+  /** One mark for each write group that extends the log and is not durable yet, oldest first. */
   #marks: Mark[] = [];
 
   /** `durableIndex` is the end of the recovered log. */
@@ -86,7 +86,7 @@ export class Durability {
 
   /**
    * Forgets marks for removed entries. Example: entries 5 to 7 are being written when a new leader replaces them. The
-   * fsync that ends then says nothing about the new entries 5 to 7 (R8).
+   * fsync that ends then says nothing about the new entries 5 to 7.
    */
   #forgetFrom(from: LogIndex): void {
     this.#durableIndex = Math.min(this.#durableIndex, from - 1);
@@ -105,7 +105,7 @@ export class Durability {
     return sequence <= this.#persistedSequence;
   }
 
-  /** The first entry of the group that is being collected; null if that is empty, or has more than new entries. */
+  /** The first log index of the pending write group, or null unless the group consists of a single append. */
   get firstCollectedIndex(): LogIndex | null {
     const isOnlyAppend =
       this.#hardState === null && this.#writes.length === 1 && this.#writes[0]?.kind === "append";

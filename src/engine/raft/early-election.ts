@@ -1,13 +1,13 @@
 /**
- * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (E12), or because
- * members without a leader have found each other (E15).
+ * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (rule E12), or because
+ * members without a leader have found each other (rule E15).
  *
  * All followers learn of a crash at the same moment, so random timeouts cannot keep them apart. An order does: a server
  * grants a pre-vote only to a rival that precedes it, and then gives up its own attempt. The first server of the order
- * wins within a few round trips.
+ * wins within a few round trips. For example, if servers 1 and 2 have equal logs and timeouts, 2 grants 1's pre-vote and withdraws.
  *
  * The evidence may be false, so it counts only at the server that has it. The other servers deny pre-votes while they
- * hear from the leader (E9). These rules end after one election timeout, because the first server of the order may be
+ * hear from the leader. These rules end after one election timeout, because the first server of the order may be
  * unable to reach a majority.
  */
 import type { RequestVote } from "./message.ts";
@@ -18,7 +18,7 @@ export function beginEarlyElection(state: RaftState): void {
   awaitRival(state);
 }
 
-/** Gives a rival the time to save its vote and to ask for this server's. */
+/** Delays the next attempt, so that a rival candidate can persist its vote and request this server's. */
 export function awaitRival(state: RaftState): void {
   if (state.earlyElection === null) return;
   state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;

@@ -4,7 +4,7 @@
  *   follower --election timeout--> preCandidate --majority would vote--> candidate --majority voted--> leader
  *
  * A pre-candidate asks who would vote for it, without raising its term. So a server that returns from isolation does
- * not depose a working leader with a higher term (E7). A candidate asks for votes only after its new term and its vote
+ * not depose a working leader with a higher term (rule E7). A candidate asks for votes only after its new term and its vote
  * for itself are durable.
  */
 import type { RpcId } from "./batch.ts";
@@ -23,7 +23,7 @@ import type { RequestVote, RequestVoteReply, TimeoutNow } from "./message.ts";
 import { hasMajority } from "./quorum.ts";
 import type { RaftState } from "./state.ts";
 
-/** Returns whether the next turn has something to do. */
+/** Advances the election timer, and campaigns if it expires. Returns whether the next turn has work. */
 export function tickElection(state: RaftState): boolean {
   if (state.nowTick >= (state.earlyElection?.endTick ?? Infinity)) state.earlyElection = null;
   // On a disk slower than the election timeout, a candidate would otherwise start a new election each time before it
@@ -43,14 +43,14 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
   stand(state);
 }
 
-/** Starts an election at once, unless there is a leader. Members find each other at the same moment, so the order of an early election applies. */
+/** Starts an election at once, unless there is a leader. Peers reconnect simultaneously, so early-election ordering applies. */
 export function handleMemberReturned(state: RaftState): void {
   if (state.leaderId !== null || state.role.kind === "candidate") return;
   beginEarlyElection(state);
   stand(state);
 }
 
-/** A pre-candidate asks again at every tick, because the other servers may get their evidence later. */
+/** Retries an early election. A pre-candidate asks at every tick, because peers may notice the leader's crash later. */
 function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;
   if (earlyElection === null) return false;
@@ -72,7 +72,7 @@ function stand(state: RaftState): void {
 }
 
 /**
- * Returns whether this server may stand for election. Voters may, and so may a server whose removal is not committed
+ * Returns whether this server may campaign. Voters may, and so may a server whose removal is not committed
  * yet. Example: leader 0 of {0,1} appends its own removal and crashes before server 1 has the entry. Server 0 has the
  * longer log, so only it can be elected, with the vote of server 1 (dissertation §4.2.2, figure 4.6).
  */
@@ -82,7 +82,7 @@ function mayStand({ id, isVoter, configurations, commitIndex }: RaftState): bool
   return memberOf(configurations.at(latestIndex - 1), id)?.voter === true;
 }
 
-/** Waits for another leader, because this server cannot stand for election. */
+/** Waits for another leader, because this server cannot campaign. */
 function forgetLeader(state: RaftState): void {
   state.earlyElection = null;
   state.resetElectionTimer();
@@ -168,7 +168,7 @@ function overtake(state: RaftState): void {
   else stand(state);
 }
 
-/** In an early election, yields to a rival that got this server's pre-vote, or asks a later rival for its own. */
+/** In an early election, withdraws in favour of a rival that got this server's pre-vote, or asks a lower-ranked rival again. */
 function meetRival(state: RaftState, rival: RequestVote, isGranted: boolean): void {
   const isStanding = state.role.kind === "preCandidate";
   if (isGranted) {
@@ -235,7 +235,7 @@ export function handleRequestVoteReply(
 }
 
 /**
- * Stands for election at once, because the leader transfers leadership to this server. There is no pre-vote: the others
+ * Campaigns at once, because the leader transfers leadership to this server. There is no pre-vote: the others
  * would deny it while they still have a leader.
  */
 export function handleTimeoutNow(state: RaftState, rpc: RpcId, request: TimeoutNow): void {

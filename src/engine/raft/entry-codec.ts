@@ -1,6 +1,6 @@
 /**
- * Encodes entries as messages LogEntry of raft.proto, for the log on disk and for other servers. The command of an entry is
- * a part of that message already: it follows the term as it is.
+ * Encodes entries as LogEntry messages (raft.proto), for the disk and for peers. A command is already encoded as fields
+ * of that message, so its bytes are copied unchanged after the term.
  */
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -10,7 +10,7 @@ import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
 import { part } from "../../base/part.ts";
 
-/** The numbers of the fields. */
+/** Protobuf field numbers. */
 const TERM = 1;
 const KIND = 16;
 const MEMBERS = 19;
@@ -64,7 +64,7 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
     if (tag === integerTag(TERM)) {
       const isFirst = cursor.at === start + 1;
       term = cursor.integer();
-      // Further on, it is ignored as a part of the command.
+      // Strip only a leading term field. Elsewhere it stays in the command's bytes, whose decoder ignores it.
       if (isFirst) commandStart = cursor.at;
     } else if (tag === integerTag(KIND)) kind = cursor.integer();
     else if (tag === bytesTag(MEMBERS)) (members ??= []).push(decodeMember(cursor.view()));

@@ -10,13 +10,11 @@ export type LogIndex = number;
 /** A member of the cluster, as a configuration entry describes it (configuration.ts). */
 export interface Member {
   readonly id: MemberId;
-  /**
-   * The "host:port" where the others reach it, or "" for the address in the configuration file. The core never uses it.
-   */
+  /** The member's peer address as "host:port", or "" to use the one in the configuration file. The core never reads it. */
   readonly address: string;
-  /** Whether it counts in elections and commits. A non-voter only receives the log (dissertation §4.2.1). */
+  /** Whether the member counts in elections and commits. A non-voter only receives the log (dissertation §4.2.1). */
   readonly voter: boolean;
-  /** Grows whenever the member begins with new files. Files with a lower one take no part in the cluster (P18). Absent: 0. */
+  /** Increases whenever the member's data directory is replaced, which fences off the old one. Defaults to 0. */
   readonly incarnation?: number;
 }
 
@@ -37,7 +35,7 @@ export interface Entry {
   readonly payload: Payload;
 }
 
-/** Approximate size of an id, a vote and an address. */
+/** The approximate encoded size of one member: its id, voter flag and address. */
 const MEMBER_BYTES = 64;
 
 /** Approximate size of what surrounds a command: terms, ids and framing. */

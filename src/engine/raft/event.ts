@@ -19,7 +19,7 @@ export type RaftEvent =
   | { readonly kind: "followerLostEntries"; readonly followerId: MemberId; readonly matchIndex: LogIndex }
   /** A server that started with an empty disk has caught up and takes part in elections again. */
   | { readonly kind: "votesAgain"; readonly term: Term }
-  /** Another configuration is in effect: a new one was appended, or an uncommitted one was truncated (M3). */
+  /** Another configuration is in effect: a new one was appended, or an uncommitted one was truncated. */
   | { readonly kind: "configurationChanged"; readonly index: LogIndex; readonly configuration: Configuration }
   /** This leader asked `to` to take over. */
   | { readonly kind: "transferStarted"; readonly term: Term; readonly to: MemberId }
@@ -37,7 +37,7 @@ export type StepDownReason =
   | "noQuorum"
   /** A leader has no free disk space, and the others do. */
   | "diskFull"
-  /** A leader cannot serve, and the others can (E13). */
+  /** The leader cannot serve, but a majority can without it. */
   | "gaveWay"
-  /** A leader was removed from the cluster (M4). */
+  /** A leader was removed from the cluster. */
   | "removed";

@@ -1,6 +1,6 @@
 /**
- * Entries that have left the window of the log (log.ts). The core reads no file: it puts a fetch into a batch, and the driver answers
- * with Raft.fetched. All such entries are committed, so an answer never becomes wrong, however late it comes (S7).
+ * Fetches entries that are no longer in memory (log.ts). The core reads no file: it puts a fetch into a batch, and the driver answers
+ * with Raft.fetched. All such entries are committed, so an answer never becomes wrong, however late it comes (rule S7).
  *
  * Example: a leader has discarded its log up to entry 500, and its window begins at 900. A follower returns with the log up to 300.
  *
@@ -15,29 +15,33 @@ import type { Progress } from "./progress.ts";
 import { replicatedIndex } from "./reachability.ts";
 import type { RaftState } from "./state.ts";
 
-/** The share of `windowBytes` that stays although no follower is known to lack it. A new leader then reads no file for a follower that lags a little. */
+/**
+ * The fraction of `windowBytes` that always stays in memory, so a new leader serves slightly lagging followers without
+ * disk reads.
+ */
 const TAIL_SHARE = 1 / 16;
 
 /** Bounds the memory of one fetch. */
 const MAX_FETCH_BYTES = 4 * 1024 * 1024;
 
-/** Drops the entries from memory that the disk has, and that nothing is about to need. Called once per turn. */
+/** Evicts applied, durable entries from memory unless a follower needs them soon. Called once per turn. */
 export function shrinkWindow(state: RaftState): void {
   const { log, role, options, appliedIndex, durability } = state;
   if (options.windowBytes === undefined) return;
   log.release(Math.min(appliedIndex, durability.durableIndex));
   const tailBytes = TAIL_SHARE * options.windowBytes;
-  // With twice the tail, the window's array is moved seldom.
+  // Wait until twice the retained size has built up, so that the array is rarely shifted.
   if (log.releasedBytes <= 2 * tailBytes) return;
   log.shrink(role.kind === "leader" ? replicatedIndex(state, role) : Infinity, tailBytes);
   if (log.releasedBytes > options.windowBytes) log.shrink(Infinity, options.windowBytes - tailBytes);
 }
 
 /**
- * Asks for the next entries of a follower, one fetch at a time. A follower that is down costs no reads.
+ * Requests a follower's next entries from disk, one fetch at a time. Skips a follower that is not responding.
  *
- * A read takes several turns, in each of which a busy leader accepts more than one message holds. So a fetch has the bytes of all
- * messages that may be sent now. It has the entries of only one, because clients wait while they are decoded.
+ * A disk read takes several turns, so one message per fetch would never catch up with a busy leader. The byte limit
+ * therefore covers all messages that may be sent now. The entry limit is that of one message, because decoding delays
+ * clients.
  */
 export function fetchFor(
   state: RaftState,
@@ -59,7 +63,7 @@ export function fetchFor(
   state.fetches.push(progress.pendingFetch);
 }
 
-/** Fetches the committed entries that a start has left on the disk. It fetches a batch only when the last one is applied, which bounds the memory. */
+/** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
 export class Replay {
   #pending: Fetch | null = null;
   #entries: readonly Entry[] = [];

@@ -16,7 +16,7 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
     return;
   }
   storeEntries(state, request);
-  // Entries after the last one of this request may still differ from the leader's, so they are not committed yet (R4).
+  // Entries after the last one of this request may still differ from the leader's, so they are not committed yet.
   const lastVerified = previous.index + request.entries.length;
   state.commitTo(Math.min(request.leaderCommit, lastVerified));
   const { currentTerm: term, diskFull } = state;
@@ -87,8 +87,8 @@ function follow(state: RaftState, { term, leaderId }: AppendEntries | InstallSna
 }
 
 /**
- * Steps 3 and 4. Only a conflicting entry is replaced, together with all after it. An old request that arrives late
- * repeats entries that are here already, and must not remove later ones (R3).
+ * Appends entries (Raft figure 2). Only a conflicting entry is replaced, together with all after it. An old request that arrives late
+ * repeats entries that are here already, and must not remove later ones.
  */
 function storeEntries(state: RaftState, request: AppendEntries): void {
   const { entries } = request;

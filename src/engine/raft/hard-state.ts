@@ -11,13 +11,13 @@ export interface HardState {
   readonly votedFor: MemberId | null;
   /**
    * Set for a server that starts with an empty disk under an id that was in use before. The earlier server may have
-   * helped to commit entries that this one lacks, so this one neither votes nor stands for election until the end of
+   * helped to commit entries that this one lacks, so this one neither votes nor campaigns until the end of
    * its durable log has at least this index and this term. null: it takes part in elections.
    */
   readonly abstainsUntil: SnapshotPosition | null;
   /**
-   * The server knows its votes, but has lost the end of a log whose last entry was `abstainsUntil`. It does not stand, and
-   * votes only for a candidate that it would have voted for with that log (P17).
+   * Set if the server has kept its votes, but lost the tail of a log that ended at `abstainsUntil`. It does not
+   * campaign, and votes only for candidates that are at least as up to date as that log.
    */
   readonly hasLostEnd?: true;
 }

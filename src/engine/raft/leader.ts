@@ -49,7 +49,7 @@ export function tickLeader(state: RaftState, leader: Leader): void {
   sendHeartbeats(state, leader);
 }
 
-/** Returns whether every follower has the whole log and knows that it is committed, and nobody waits for this leader. */
+/** Returns whether every follower has the whole log and knows that it is committed, and no read or transfer is pending. */
 export function isAtRest({ log, commitIndex }: RaftState, leader: Leader): boolean {
   if (leader.transfer !== null || leader.reads.awaitReplies || leader.reads.needNewRound) return false;
   for (const { state, matchIndex, sentCommit } of leader.progress.values())
@@ -68,7 +68,7 @@ export function sendHeartbeats(state: RaftState, leader: Leader): void {
   }
 }
 
-/** Returns whom a read round asks: as many voters as a majority needs, this leader included. */
+/** Returns the followers that a read round contacts: the fastest ones that form a majority with this leader. */
 export function readRoundVoters(state: RaftState, leader: Leader): ReturnType<typeof quickestVoters> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
@@ -164,8 +164,8 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
       sendAppendEntries(state, peer, progress, request);
       isDue = false;
     }
-    // An idle follower learns the new commitIndex at once. Without watches, only once per tick: while a client writes one value
-    // after the other, the next entries bring it, and a message after every write would be half of all messages.
+    // Send an idle follower the new commit index. Unless it has watches, do so at most once per tick: the next entries
+    // usually carry the index, and a message after every write would double the traffic.
     const isIdle = !progress.paused && (progress.inflight === 0 || isDue);
     const isTold = progress.awaitedIndex === state.commitIndex;
     const isWanted = (progress.isWatched && !isTold) || progress.commitSentTick < state.nowTick;
@@ -180,7 +180,7 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
   }
 }
 
-/** Sends a follower the entries that were fetched for it, unless it needs others by now. null: they cannot be read. */
+/** Sends fetched entries to a follower, if it still needs them. `fetched` is null if they could not be read. */
 export function sendFetched(
   state: RaftState,
   peer: MemberId,
@@ -219,9 +219,10 @@ export function sendFetched(
 }
 
 /**
- * Returns whether nobody waits for a follower to get the new entries: neither its clients, nor a majority. Other voters count for
- * that only while they have all committed entries. So one that is slower than a resting one loses its place with the next commit.
- * A voter with a longer election timeout does not count: after a crash of the leader, it would win with its longer log (E16).
+ * Returns whether replication to a follower can be delayed, because neither its clients nor the quorum need it. Other
+ * voters count towards the quorum only while they have all committed entries, so a slow one is replaced at the next
+ * commit. A voter with a longer election timeout does not count: it is the less preferred leader, but would win with
+ * its longer log.
  */
 function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: readonly MemberId[]): boolean {
   const own = defined(leader.progress.get(peer), "a follower has a progress");
@@ -237,8 +238,8 @@ function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: read
 }
 
 /**
- * Returns whether the leader's own write of new entries can wait. While they wait for a voter to take them, an fsync would commit
- * nothing. Written when they are sent, they share one fsync, which runs beside the voter's.
+ * Returns whether the leader can delay writing new entries. Until they are sent to a voter, an fsync could not commit
+ * them. Writing them when they are sent batches them into one fsync, in parallel with the voter's.
  */
 export function mayDelayWrite(state: RaftState, leader: Leader): boolean {
   const first = state.durability.firstCollectedIndex;
@@ -283,14 +284,14 @@ export function handleAppendEntriesReply(
   ) {
     // A late refusal is ignored if all entries of the request have arrived with another one since.
     progress.backOff(nextIndexAfterRefusal(state, request, reply));
-    // No heartbeat names a discarded entry, so none can confirm that the follower has lost it (R5).
+    // The follower may have lost compacted entries. Heartbeats cannot probe those, so send a snapshot.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.needsSnapshotAt = progress.nextIndex;
   }
 }
 
-/** The follower was not reached, or did not reply in time. */
+/** Handles an AppendEntries that failed or timed out. */
 export function handleAppendEntriesLost(state: RaftState, to: MemberId, request: AppendEntries): void {
   const progress = state.progressOf(to, request.term);
   if (progress === null) return;
@@ -321,7 +322,7 @@ function nextIndexAfterRefusal(
 /**
  * Commits what a majority holds durably (Raft §5.3, §5.4.2). Only an entry of the leader's own term is committed by
  * counting; earlier entries are committed with it. Raft figure 8 shows how an earlier entry on a majority can still be
- * overwritten. The leader counts itself only as far as its own disk has written (R9).
+ * overwritten. The leader counts itself only as far as its own disk has written.
  */
 export function advanceCommitIndex(state: RaftState): void {
   if (state.role.kind !== "leader" || state.commitIndex === state.log.lastIndex) return;

@@ -1,12 +1,12 @@
 import type { MemberId } from "./entry.ts";
 
-/** What a leader's driver knows about the ways to the followers. It decides only when entries leave, and how many together. */
+/** The driver's view of the network links to the followers. It affects only the timing and size of batches. */
 export interface Links {
-  /** Followers whose replies take too long to wait for. They get one more message with what the leader has, beyond its window. */
+  /** Followers with high latency that should get another message now, even beyond the in-flight limit. */
   readonly due: readonly MemberId[];
-  /** Followers that get larger batches. */
+  /** Followers on high-bandwidth links, which get larger batches. */
   readonly wide: readonly MemberId[];
-  /** Returns whether entries that nobody waits for should wait for more. Then another turn follows soon. */
+  /** Returns whether to delay entries that no commit depends on, to batch them. If so, the driver schedules another turn. */
   readonly rests: (follower: MemberId) => boolean;
 }
 

@@ -4,7 +4,7 @@ import { termsOf, type SavedLog } from "./persistent-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
 
-/** What the objects of an entry take in memory, besides its command. */
+/** The memory overhead of an entry, excluding its command. */
 const OBJECT_BYTES = 400;
 
 /**
@@ -19,9 +19,9 @@ const OBJECT_BYTES = 400;
 export class Log {
   #terms: TermRuns;
   #window: Entry[];
-  /** The last entry that may leave the window. */
+  /** The last entry that is applied and durable, and so may be evicted from memory. */
   #releasedIndex: LogIndex;
-  /** The memory that the window takes up to that entry. */
+  /** The memory used by the entries up to `#releasedIndex`. */
   #releasedBytes = 0;
 
   constructor(saved: SavedLog) {
@@ -35,12 +35,12 @@ export class Log {
     return this.#terms.base;
   }
 
-  /** The index of the last entry. Without entries, that of the base. */
+  /** The index of the last entry, or of the base if the log is empty. */
   get lastIndex(): LogIndex {
     return this.#terms.lastIndex;
   }
 
-  /** The term of the last entry. Without entries, that of the base. */
+  /** The term of the last entry, or of the base if the log is empty. */
   get lastTerm(): Term {
     return this.#terms.lastTerm;
   }
@@ -50,7 +50,7 @@ export class Log {
     return this.#terms.lastIndex + 1 - this.#window.length;
   }
 
-  /** The memory that released entries take. */
+  /** The memory used by entries that may be evicted. */
   get releasedBytes(): number {
     return this.#releasedBytes;
   }
@@ -69,7 +69,7 @@ export class Log {
     return knownTerm === term || (knownTerm === null && index < this.base.index);
   }
 
-  /** Returns an entry of the window. */
+  /** Returns an entry, which must be in memory. */
   entryAt(index: LogIndex): Entry {
     const entry = this.#window[index - this.windowStart];
     if (entry !== undefined) return entry;

@@ -6,8 +6,8 @@
  *   M2  the previous change is committed, so that configurations differ by one server at most.
  *
  * A configuration is in effect as soon as it is in the log, and final when it is committed. A new server starts as a
- * non-voter and is promoted once it has caught up (M5). A leader that removes itself continues until that is committed,
- * without counting itself, and then transfers leadership to another server (M4).
+ * non-voter and is promoted once it has caught up (rule M5). A leader that removes itself continues until that is committed,
+ * without counting itself, and then transfers leadership to another server (rule M4).
  */
 import { unreachable } from "../../base/assert.ts";
 import {
@@ -33,7 +33,7 @@ export type ChangeResult =
   | { readonly kind: "diskFull" }
   | { readonly kind: "refused"; readonly why: ChangeRefusal };
 
-/** Implements Raft.changeConfiguration. */
+/** Validates a membership change, and appends it to the leader's log. */
 export function changeConfiguration(state: RaftState, change: ConfigurationChange): ChangeResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };

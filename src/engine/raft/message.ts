@@ -13,7 +13,10 @@ export interface TermRun {
   readonly last: LogIndex;
 }
 
-/** Added and read by the drivers (node/checks/history-guard.ts), like `runId`. raft.proto documents the fields. */
+/**
+ * A summary of a log, by which drivers detect diverged histories (node/checks/history-guard.ts). raft.proto documents
+ * the fields.
+ */
 export interface LogHistory {
   readonly term: Term;
   readonly commitIndex: LogIndex;
@@ -47,7 +50,7 @@ export interface RequestVoteReply {
   readonly kind: "requestVoteReply";
   readonly term: Term;
   readonly voteGranted: boolean;
-  /** Added and read by the drivers (node/checks/time-of-day.ts). */
+  /** The voter's wall-clock time. Only the drivers use it (node/checks/time-of-day.ts). */
   readonly timeOfDayMs?: number | undefined;
 }
 
@@ -62,7 +65,7 @@ export interface AppendEntries extends Addressed {
   readonly leaderCommit: LogIndex;
   /**
    * The leader's latest read round when it sent this request (read-rounds.ts). It is not transmitted: the leader finds
-   * it in the request that belongs to a reply, so a late reply never confirms a later round (L3).
+   * it in the request that belongs to a reply, so a late reply never confirms a later round.
    */
   readonly round: number;
   readonly runId?: number | undefined;
@@ -78,16 +81,16 @@ export interface AppendEntriesReply {
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
   readonly history?: LogHistory | undefined;
-  /** Clients of the follower wait for events, so it wants to learn of each commit at once. Added by its driver. */
+  /** Whether the follower has watches, and so wants each commit index at once. Added by its driver. */
   readonly isWatched?: boolean | undefined;
   /** The follower's minimum election timeout, which ranks it as a successor. Added by its driver. */
   readonly electionTimeoutMs?: number | undefined;
-  /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
+  /** Health reports that help the leader detect its own faults (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
-  /** The disk space for new data, if that is tight. Added and read by the drivers (node/upkeep/disk-admission.ts). */
+  /** The follower's free disk space, if it is low. Only the drivers use it (node/upkeep/disk-admission.ts). */
   readonly roomBytes?: number | undefined;
-  /** Added and read by the drivers (node/checks/time-of-day.ts). */
+  /** The follower's wall-clock time. Only the drivers use it (node/checks/time-of-day.ts). */
   readonly timeOfDayMs?: number | undefined;
 }
 
@@ -119,7 +122,7 @@ export interface InstallSnapshotReply {
   readonly success: boolean;
 }
 
-/** Asks a follower that has the leader's whole log to stand for election at once (dissertation §3.10). */
+/** Asks a follower that has the leader's whole log to campaign at once (dissertation §3.10). */
 export interface TimeoutNow {
   readonly kind: "timeoutNow";
   readonly term: Term;
@@ -129,7 +132,7 @@ export interface TimeoutNow {
 export interface TimeoutNowReply {
   readonly kind: "timeoutNowReply";
   readonly term: Term;
-  /** The follower stands for election. */
+  /** Whether the follower has started an election. */
   readonly success: boolean;
 }
 

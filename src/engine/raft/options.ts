@@ -7,7 +7,7 @@ export interface RaftOptions {
   /** Election timeouts are drawn at random from min to max, both included (Raft §5.2, §9.3). */
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;
-  /** The minimum timeout in a unit that members can compare, because their ticks may differ. The shorter one is preferred as leader. */
+  /** The minimum election timeout in ms, because tick lengths may differ. A member with a shorter one is preferred as leader. */
   readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
   /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also WIDE_FACTOR. */
@@ -17,13 +17,13 @@ export interface RaftOptions {
   /** How many AppendEntries with entries may be outstanding to one follower. */
   readonly maxInflight: number;
   /**
-   * While one is outstanding, entries wait unless they fill a message, or the follower is due. They also wait while it rests
-   * (links.ts). A message and its fsync cost as much as many entries.
+   * If set, partial batches wait while an AppendEntries is in flight, or while the driver throttles the follower
+   * (links.ts), because a message and its fsync cost as much as many entries. Followers with high latency are exempt.
    */
   readonly pipelinesOnlyFullBatches?: boolean;
   /** How many committed entries one batch returns. Applying a long log in one go would delay heartbeats. */
   readonly maxCommittedPerBatch: number;
-  /** How much memory a leader spends on entries that are applied and durable, for followers that lag. Absent: the core keeps its whole log in memory, and fetches nothing. */
+  /** The memory for applied entries that lagging followers may need. If absent, the whole log stays in memory. */
   readonly windowBytes?: number;
   /** Returns a random whole number from min to max, both included. */
   readonly randomInt: (min: number, max: number) => number;
@@ -40,5 +40,5 @@ export function checkOptions(options: RaftOptions): void {
   assert(options.maxCommittedPerBatch >= 1, "a batch applies at least one entry");
 }
 
-/** Over a wide link, a batch may have so many times its usual bytes. */
+/** On a high-bandwidth link, a batch may be this many times `maxBatchBytes`. */
 export const WIDE_FACTOR = 4;

@@ -4,13 +4,13 @@ import type { HardState } from "./hard-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import { TermRuns } from "./term-runs.ts";
 
-/** The log as a start finds it. It reaches at least up to the snapshot. */
+/** The log as recovered at startup. It reaches at least up to the snapshot. */
 export interface SavedLog {
   /** The entry before the first one. It is at or before the snapshot. */
   readonly base: SnapshotPosition;
-  /** Describes the first entries, if they stay on the disk. They are committed. */
+  /** The terms and configurations of the older, committed entries that are not loaded into memory. */
   readonly older?: { readonly terms: TermRuns; readonly configurations: readonly Entry[] };
-  /** The other entries. They include the last one. */
+  /** The entries loaded into memory, up to the end of the log. */
   readonly entries: readonly Entry[];
 }
 

@@ -30,9 +30,9 @@ export class Progress {
   lastHeartbeat: AppendEntries | null = null;
   /** The outstanding InstallSnapshot of state `snapshot`, or null. */
   #snapshot: InstallSnapshot | null = null;
-  /** The outstanding fetch of its next entries, or null. */
+  /** The outstanding disk read of the follower's next entries, or null. */
   pendingFetch: Fetch | null = null;
-  /** A nextIndex at which entries have failed to help since the last InstallSnapshot; 0: none. */
+  /** The nextIndex at which log replication failed, so that a snapshot is needed. 0 if there is none. */
   needsSnapshotAt: LogIndex = 0;
   /**
    * Send only heartbeats until the next one is due. So a follower that is down, or refuses everything, costs little.
@@ -40,30 +40,28 @@ export class Progress {
   paused = false;
   /** The largest commit index that the follower can have learned from what it was sent. */
   sentCommit: LogIndex = 0;
-  /** When it was last sent a message only to report the commit index; -Infinity: never. */
+  /** When the follower was last sent a message only to report the commit index. */
   commitSentTick = -Infinity;
-  /**
-   * When it last replied in this term, at first when the term began. -Infinity: a new member that has never replied.
-   */
+  /** When the follower last replied. Starts at the beginning of the term, or at -Infinity for a newly added member. */
   lastContactTick: number;
-  /** Whether a request was lost since then. */
+  /** Whether a request was lost since the follower's last reply. */
   hasMissedRequest = false;
-  /** When the leader began to replicate to it. */
+  /** When the leader began to replicate to this follower. */
   readonly firstTick: number;
-  /** Requests with a lower commit index went to a former member with this id, whose removal was committed since. */
+  /** The commit index when this member was added. Requests with a lower one went to a removed member with the same id. */
   firstCommit: LogIndex = 0;
-  /** The latest read round (read-rounds.ts) that it has replied to in this term; -1: it has not replied yet. */
+  /** The latest read round (read-rounds.ts) that the follower has acknowledged in this term, or -1. */
   confirmedRound = -1;
   /** Orders the replies to a read round by arrival: lower is earlier. */
   confirmedOrder = 0;
   readonly catchUp: CatchUp;
-  /** Whether it had free disk space when it last replied; false before the first reply. */
+  /** Whether the follower had free disk space when it last replied; false before the first reply. */
   hasDiskSpace = false;
-  /** As in its last reply. */
+  /** Whether the follower's last reply said that it has watches. */
   isWatched = false;
   /** The follower's minimum election timeout, if it has reported one. */
   electionTimeoutMs: number | undefined = undefined;
-  /** See `Raft.awaitedBy`. */
+  /** The highest log index that clients of the follower are waiting for. */
   awaitedIndex: LogIndex = 0;
 
   constructor(nextIndex: LogIndex, nowTick: number) {
@@ -122,7 +120,7 @@ export class Progress {
 
   /**
    * Returns the first entry that the follower had acknowledged and no longer has, if its refusal proves that, or null.
-   * Only a refusal of the last heartbeat does: an older request may have been sent before those entries matched (R5).
+   * Only a refusal of the last heartbeat does: an older request may have been sent before those entries matched.
    */
   firstLostEntry(request: AppendEntries, { conflict }: AppendEntriesReply): LogIndex | null {
     if (request !== this.lastHeartbeat || conflict === null) return null;
@@ -134,7 +132,7 @@ export class Progress {
     this.matchIndex = Math.max(this.matchIndex, index);
     this.nextIndex = Math.max(this.nextIndex, this.matchIndex + 1);
     if (this.state === "snapshot") return;
-    // The success of a heartbeat does not answer the question of an outstanding probe after it.
+    // A successful heartbeat does not show that the logs match at an outstanding probe's position.
     const isBeforeProbe = this.probe !== null && index <= this.probe.prevLogIndex;
     if (!isBeforeProbe && this.matchIndex + 1 === this.nextIndex) this.#enter("replicate");
   }

@@ -17,7 +17,7 @@ export function reachedByMajority(voters: readonly MemberId[], valueOf: (voter: 
   const values = voters.map(valueOf);
   const needed = majority(voters.length);
   let reached = -Infinity;
-  // For so few voters, counting is quicker than sorting.
+  // With few voters, counting is faster than sorting.
   for (const value of values) {
     let count = 0;
     for (const other of values) if (other >= value) count += 1;

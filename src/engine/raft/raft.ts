@@ -107,9 +107,9 @@ export interface RaftStatus {
   readonly snapshotIndex: LogIndex;
   readonly diskFull: boolean;
   readonly diskStalled: boolean;
-  /** It started with an empty disk and takes no part in elections until it has caught up. */
+  /** Whether this server has lost data or is new, and stays out of elections until it has caught up. */
   readonly abstains: boolean;
-  /** It has just given way as the leader, and starts no election. */
+  /** Whether this server has just given up leadership, and may not campaign yet. */
   readonly isGivingWay: boolean;
   /** The latest configuration in the log, committed or not. Empty: the server waits to be added to a cluster. */
   readonly configuration: Configuration;
@@ -123,7 +123,7 @@ export class Raft {
   readonly #state: RaftState;
   /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
   #returnedIndex: LogIndex;
-  /** An entry that is committed, and not in this log yet. */
+  /** An entry that the leader has reported as committed, but that has not reached this log yet. */
   #announced: SnapshotPosition | null = null;
   readonly #replay = new Replay();
   readonly #disk = { isFull: false, isStalled: false };
@@ -158,18 +158,18 @@ export class Raft {
 
   /**
    * Call this instead of `tick` after the process has been suspended. The missed ticks do not count, because messages
-   * may have arrived meanwhile that were not read yet (E11). A leader sends the heartbeats that are overdue.
+   * may have arrived meanwhile that were not read yet. A leader sends the heartbeats that are overdue.
    */
   stalled(): void {
     if (this.#state.role.kind === "leader") sendHeartbeats(this.#state, this.#state.role);
   }
 
-  /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless (E12). */
+  /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless. */
   leaderGone(id: MemberId, term: Term): void {
     handleLeaderGone(this.#state, id, term);
   }
 
-  /** Reports that another member has become reachable. Without a leader, this server stands for election at once (E15). */
+  /** Reports that another member has become reachable. Without a leader, this server campaigns at once. */
   memberReturned(): void {
     handleMemberReturned(this.#state);
   }
@@ -179,7 +179,7 @@ export class Raft {
     return this.#state.electionElapsedTicks;
   }
 
-  /** Quicker than `status`. */
+  /** The known leader, without the cost of building a `status`. */
   get leaderId(): MemberId | null {
     return this.#state.leaderId;
   }
@@ -272,7 +272,7 @@ export class Raft {
     return transferLeadership(this.#state, to);
   }
 
-  /** Ends this server's leadership, also if a transfer fails. It then starts no election for a few election timeouts (E13). */
+  /** Gives up leadership, even if a transfer fails, and does not campaign for a few election timeouts. */
   giveWay(how: "transfer" | "stepDown"): void {
     giveWay(this.#state, how);
   }
@@ -418,7 +418,7 @@ export class Raft {
     return entries;
   }
 
-  /** Whether this server leads, and a reply that it has just handled needs no batch. */
+  /** Whether this server is an idle leader, so that handling a heartbeat reply needs no further turn. */
   get isAtRest(): boolean {
     const state = this.#state;
     return (
@@ -485,7 +485,7 @@ export class Raft {
   }
 }
 
-/** Does what a leader does once per turn. */
+/** Runs a leader's per-turn work: reads, replication and leadership transfer. */
 function lead(state: RaftState, leader: Leader, links: Links): void {
   serveReads(state, leader, links.due);
   replicate(state, leader, links);

@@ -12,13 +12,13 @@ interface PendingRead {
 /**
  * A leader's read rounds, and the reads that wait for them. In a round the leader asks a majority whether it still
  * leads. Rounds are numbered, and every AppendEntries carries the latest number. A read waits for a round that began
- * after the read arrived: a reply to an earlier request could be older than the read (L3). All reads that wait when a
+ * after the read arrived: a reply to an earlier request could be older than the read. All reads that wait when a
  * round begins share it.
  */
 export class ReadRounds {
   /** The latest round that has begun. */
   latest = 0;
-  /** Ascending by round. */
+  /** The waiting reads, in ascending order of their round. */
   #pending: PendingRead[] = [];
   #replyCount = 0;
 

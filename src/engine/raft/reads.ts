@@ -2,18 +2,18 @@
  * Linearizable reads without a log entry and without a clock (ReadIndex, dissertation §6.4):
  *
  *   1. The leader takes as readIndex its commitIndex when the read arrives, but at least the index of its no-op. Before
- *      the no-op is committed, a new leader may not know everything that was committed earlier (L2).
+ *      the no-op is committed, a new leader may not know everything that was committed earlier (rule L2).
  *   2. It sends a heartbeat to enough voters for a majority. This begins a read round (read-rounds.ts). A server that
  *      replies in this term has not voted in a later one. Once a majority has replied, no later leader can have
- *      committed anything before the read arrived (L1).
- *   3. Any server that has applied the log up to readIndex may answer the read (L4).
+ *      committed anything before the read arrived (rule L1).
+ *   3. Any server that has applied the log up to readIndex may answer the read (rule L4).
  *
  * A round serves all reads that wait when it begins. One runs at a time, unless its voters are distant. Asking only a majority instead
  * of everyone raised throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail:
  * every regular heartbeat is a new round as well, and goes to all voters.
  *
  * A follower that asks for a read index names its term. That is as good as its reply to a heartbeat, because its readers came
- * before it asked. So with up to three voters, its reads need no round (L6).
+ * before it asked. So with up to three voters, its reads need no round (rule L6).
  */
 import type { ReadId } from "./batch.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";
@@ -38,7 +38,7 @@ export interface Asker {
   readonly term: Term;
 }
 
-/** Returns the read index for the readers of `asker`; null unless it and this leader are a majority in one term. */
+/** Returns a read index without a heartbeat round if `asker` and this leader form a majority in one term. Otherwise null. */
 export function readIndexFor(state: RaftState, asker: Asker): LogIndex | null {
   const { role } = state;
   if (role.kind !== "leader" || asker.term !== state.currentTerm) return null;

@@ -15,10 +15,10 @@ export interface PreCandidate {
   readonly granted: Set<MemberId>;
 }
 
-/** Stands for election in currentTerm. */
+/** A server that campaigns in the current term. */
 export interface Candidate {
   readonly kind: "candidate";
-  /** Whether it has asked for votes. It does so once its term and its own vote are durable. */
+  /** Whether the candidate has asked for votes. It does so once its term and its own vote are durable. */
   announced: boolean;
   readonly granted: Set<MemberId>;
 }
@@ -29,7 +29,7 @@ export interface Leader {
    * The index of this leader's no-op. Once it is committed, so is everything that earlier leaders committed (Raft §8).
    */
   readonly noopIndex: LogIndex;
-  /** One for every other member, voter or not. */
+  /** The replication progress of every other member, voter or not. */
   readonly progress: Map<MemberId, Progress>;
   heartbeatElapsedTicks: number;
   readonly reads: ReadRounds;

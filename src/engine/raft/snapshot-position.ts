@@ -4,7 +4,7 @@ import type { LogIndex, Term } from "./entry.ts";
 export interface SnapshotPosition {
   /** lastIncludedIndex of Raft figure 13. */
   readonly index: LogIndex;
-  /** lastIncludedTerm. */
+  /** lastIncludedTerm of Raft figure 13. */
   readonly term: Term;
 }
 

@@ -19,7 +19,7 @@ import type { Progress } from "./progress.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
-/** Implements Raft.compact. */
+/** Records a local snapshot, and discards the log up to `through`. Returns false if the snapshot is outdated. */
 export function compact(
   state: RaftState,
   snapshot: SnapshotPosition,
@@ -36,7 +36,10 @@ export function compact(
   return true;
 }
 
-/** Returns whether the snapshot must take the place of the next entries. An empty follower gets it in any case, because the log has every write ever made. */
+/**
+ * Returns whether a follower needs a snapshot. After compaction an empty follower always gets one, rather than every
+ * past write.
+ */
 export function needsSnapshot({ log, snapshot, options }: RaftState, progress: Progress): boolean {
   const { nextIndex, needsSnapshotAt } = progress;
   if (nextIndex === needsSnapshotAt) return nextIndex <= snapshot.index;
@@ -89,7 +92,7 @@ export function recordMatch(state: RaftState, progress: Progress, index: LogInde
   progress.catchUp.advance(progress.matchIndex, state.log.lastIndex, state.nowTick);
 }
 
-/** The follower was not reached, or did not reply in time. */
+/** Handles an InstallSnapshot that failed or timed out. */
 export function handleInstallSnapshotLost(state: RaftState, to: MemberId, request: InstallSnapshot): void {
   const progress = state.progressOf(to, request.term);
   if (progress?.finishSnapshot(request) === true) progress.paused = true;

@@ -27,7 +27,7 @@ export interface EarlyElection {
  */
 const MAX_TERM_INCREASE = 2 ** 31;
 
-/** A reply that waits until the group `afterSequence` is durable. */
+/** A reply that is held back until the write group `afterSequence` is durable. */
 interface PendingReply extends OutgoingReply {
   readonly afterSequence: number;
 }
@@ -51,18 +51,18 @@ export class RaftState {
   #electionTimeoutTicks = 0;
 
   role: Role = { kind: "follower", leaderId: null };
-  /** As the driver has last reported it. */
+  /** The applied index, as last reported by the driver. */
   appliedIndex: LogIndex;
   /** Ticks since the server started. */
   nowTick = 0;
   electionElapsedTicks = 0;
   /** Set from evidence that the leader is gone, until this server votes for another one or knows a leader. */
   earlyElection: EarlyElection | null = null;
-  /** The last term in which this server stood for election to get ahead of a rival with a longer timeout. */
+  /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
   overtookInTerm: Term | null = null;
-  /** Nothing more becomes durable here until there is free disk space again. */
+  /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
-  /** A leader that has given way starts no election before this tick. */
+  /** After giving up leadership, this server does not campaign before this tick. */
   standsFromTick = 0;
 
   /** The contents of the next batch (batch.ts). */
@@ -96,7 +96,7 @@ export class RaftState {
     this.commitTo(recovered.commitIndex ?? 0);
     assert(this.log.windowStart <= this.#commitIndex + 1, "entries that may be truncated are in memory");
     this.resetElectionTimer();
-    // The only voter has no leader to wait for, and stands at its first tick.
+    // A sole voter has no leader to wait for, so it campaigns at its first tick.
     if (this.isVoter && this.configurations.voters.length === 1)
       this.electionElapsedTicks = this.#electionTimeoutTicks;
   }
@@ -211,7 +211,8 @@ export class RaftState {
    */
   stepDown(term: Term, reason: StepDownReason): void {
     if (term > this.#currentTerm) this.enterTerm(Math.min(term, this.#currentTerm + MAX_TERM_INCREASE));
-    // A leader's election timer does not run. Otherwise it continues: a higher term is no sign of a live leader (E4).
+    // Only a leader restarts its election timer. Other roles keep theirs running: a higher term does not prove a live
+    // leader.
     if (this.role.kind === "leader") {
       this.resetElectionTimer();
       this.reads.push(...this.role.reads.abandon());

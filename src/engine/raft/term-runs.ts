@@ -22,17 +22,17 @@ export class TermRuns {
     return this.#base;
   }
 
-  /** The index of the last entry. Without entries, that of the base. */
+  /** The index of the last entry, or of the base if there are no entries. */
   get lastIndex(): LogIndex {
     return this.#lastIndex;
   }
 
-  /** The term of the last entry. Without entries, that of the base. */
+  /** The term of the last entry, or of the base if there are no entries. */
   get lastTerm(): Term {
     return this.#lastTerm;
   }
 
-  /** Returns null before the base and after the last entry. */
+  /** Returns the term at `index`, or null before the base and after the last entry. */
   termAt(index: LogIndex): Term | null {
     if (index < this.#base.index || index > this.#lastIndex) return null;
     return index >= (this.#starts.at(-1)?.index ?? 0) ? this.#lastTerm : this.#earlierTermAt(index);

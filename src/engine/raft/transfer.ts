@@ -3,12 +3,12 @@
  *
  *   1. The leader accepts no more proposals. It waits until its whole log is committed and held by the successor, so
  *      that no client is left without an answer.
- *   2. It sends TimeoutNow, again with every heartbeat. The successor stands for election at once (handleTimeoutNow in
+ *   2. It sends TimeoutNow, again with every heartbeat. The successor campaigns at once (handleTimeoutNow in
  *      election.ts), and its higher term makes this leader step down.
  *   3. If the successor refuses, or an election timeout has passed since step 1, the leader gives up and continues.
  *
  * Reads go on meanwhile, since each read confirms the leadership. Besides operators, three conditions begin a transfer:
- * the leader has no free disk space while the others have (P6), it was removed from the cluster (M4), or it gives way (E13).
+ * the leader has no free disk space while the others have, it was removed, or it cannot serve (rules P6, M4, E13).
  */
 import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
@@ -21,9 +21,9 @@ import type { RaftState } from "./state.ts";
 export type TransferRefusal =
   | "unknownMember"
   | "notVoter"
-  /** The server is the leader. */
+  /** The target is already the leader. */
   | "self"
-  /** The server has not replied for an election timeout. */
+  /** The target has not replied for an election timeout. */
   | "unreachable"
   /** A transfer to another server is in progress. */
   | "inProgress"
@@ -36,7 +36,7 @@ export type TransferResult =
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "refused"; readonly why: TransferRefusal };
 
-/** Implements Raft.transferLeadership. */
+/** Starts a leadership transfer to `to`, or to the best successor if that is null. */
 export function transferLeadership(state: RaftState, to: MemberId | null): TransferResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
@@ -54,10 +54,10 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Trans
   return { kind: "accepted", to: successor };
 }
 
-/** Time for a transfer that fails, and for two elections among the other servers. */
+/** How long a leader that resigns refrains from campaigning: enough for a failed transfer and two elections. */
 const GIVING_WAY_ELECTION_TIMEOUTS = 3;
 
-/** Implements Raft.giveWay. */
+/** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
 export function giveWay(state: RaftState, how: "transfer" | "stepDown"): void {
   if (state.role.kind !== "leader") return;
   state.standsFromTick = state.nowTick + GIVING_WAY_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
@@ -91,7 +91,10 @@ export function continueTransfer(state: RaftState, leader: Leader): void {
   if (removed) state.stepDown(state.currentTerm, "removed");
 }
 
-/** A server that has just stopped still counts as reachable, and writes would wait for it until the transfer is given up. */
+/**
+ * Switches to another successor if the automatically chosen one missed a request. Otherwise writes would stall until
+ * the timeout.
+ */
 function withLiveSuccessor(state: RaftState, leader: Leader, transfer: Transfer): Transfer {
   if (transfer.isNamed || leader.progress.get(transfer.to)?.hasMissedRequest !== true) return transfer;
   const live = successors(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
@@ -134,10 +137,7 @@ export function handleTimeoutNowReply(
   if (role.transfer?.request === request) giveUp(state, role, role.transfer);
 }
 
-/**
- * Continues to lead, unless this leader should not: then it steps down, and any server may win the next election, not
- * only the successor that failed.
- */
+/** Aborts a transfer. A leader that must not continue steps down, so that any server can win the next election. */
 function giveUp(state: RaftState, leader: Leader, { to }: Transfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });
