@@ -5,24 +5,30 @@ import { isLimit, isSubject, withLimit, type Limit, type LimitSubject } from "./
 import { isStandbyRecord, type Standby } from "./standby/standby-step.ts";
 
 export interface MemberAttributes {
-  /** "": the member was added, and has not started yet. */
+  /** The name is empty until a newly added member has started. */
   readonly name: ByteString;
   readonly peerUrls: readonly ByteString[];
   readonly clientUrls: readonly ByteString[];
   /** Whether the member stays a non-voter after it has caught up. */
   readonly isLearner: boolean;
-  /** It has added itself with --auto-join, so a leader with that flag promotes it. Earlier releases keep the field, and ignore it. */
+  /**
+   * Whether the member added itself with --auto-join. A leader with that flag promotes it. Earlier releases preserve
+   * but ignore the field.
+   */
   readonly isSelfJoined?: boolean;
 }
 
 export interface Alarm {
-  /** Any member id of etcd's API, in decimal: it has 64 bits. */
+  /** The member id in etcd's API, as a decimal string because it has 64 bits. */
   readonly member: string;
   /** A value of etcd's AlarmType. */
   readonly type: number;
-  /** The comparison of states has raised it, and will end it. */
+  /** Whether the corruption check raised the alarm. The check then also clears it. */
   readonly isAutomatic?: boolean;
-  /** The hash of the majority's state at a log index. The member had another one. Absent in its automatic alarm: it has another history. */
+  /**
+   * The majority's state hash at a log index where the member's hash differed. An automatic alarm without this field
+   * means that the member's log history has diverged.
+   */
   readonly majority?: { readonly index: number; readonly hash: string };
 }
 
@@ -32,40 +38,40 @@ export const NO_SPACE = 1;
 /** The type of alarm for data that may be wrong. */
 export const CORRUPT = 2;
 
-/** As the member of an alarm: it is not known which one is at fault. */
+/** The `member` of an alarm when the faulty member is unknown. */
 export const WHOLE_CLUSTER = "0";
 
-/** Changes are rare, so the log and snapshots have them as JSON. */
+/** A change of the ClusterInfo. Changes are rare, so the log and snapshots store them as JSON. */
 export type InfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
-  /** Replaces the limit of the same subject. Like "noLimit", from cluster version 3 on. */
+  /** Sets or replaces the limit of a subject. "limit" and "noLimit" need cluster version 3. */
   | { readonly kind: "limit"; readonly limit: Limit }
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
-  /** From cluster version 4 on. */
+  /** Registers or unregisters a backup archive. Needs cluster version 4. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
-  /** Only in snapshots. In the log, the command "standby" changes it. */
+  /** Restores the standby state from a snapshot. The log uses the "standby" command instead. */
   | { readonly kind: "standby"; readonly standby: Standby }
   | { readonly kind: "version"; readonly version: number };
 
-/** Immutable, so a snapshot needs no copy. */
+/** The replicated metadata of the cluster. It is immutable, so a snapshot needs no copy. */
 export class ClusterInfo {
-  /** By server id. Removed members stay, so that no new member gets their id. */
+  /** Member attributes by server id. Removed members stay, so that their ids are not reused. */
   readonly members: ReadonlyMap<number, Partial<MemberAttributes>>;
   readonly alarms: readonly Alarm[];
-  /** See cluster-version.ts. */
+  /** The cluster version (cluster-version.ts). */
   readonly version: number;
   /** The array is replaced only when a limit changes. */
   readonly limits: readonly Limit[];
-  /** The names of those that an agent must keep up to date, in UTF-8. The array is replaced only when one changes. */
+  /** The UTF-8 names of the archives that a backup agent must keep up to date. The array is replaced only on a change. */
   readonly archives: readonly string[];
-  /** null: it has never been one. */
+  /** The standby state, or null if the cluster has never been a standby. */
   readonly standby: Standby | null;
-  /** Whether only the steps of an agent change keys, leases and users. */
+  /** Whether the cluster is a standby now: only the replication agent may change keys, leases and users. */
   readonly isStandby: boolean;
   readonly isOutOfSpace: boolean;
-  /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
+  /** Whether a CORRUPT alarm blocks all changes of keys and leases. At cluster version 1 the alarm blocks nothing. */
   readonly isCorrupt: boolean;
 
   constructor(
@@ -117,7 +123,7 @@ export class ClusterInfo {
   }
 }
 
-/** A member that is known to differ from the majority stops, and the others go on. */
+/** Returns whether an alarm blocks writes cluster-wide. An automatic alarm for one member does not: only that member stops. */
 function putsAllDataInDoubt({ type, member, isAutomatic }: Alarm): boolean {
   return type === CORRUPT && (isAutomatic !== true || member === WHOLE_CLUSTER);
 }
@@ -136,7 +142,7 @@ export function parseInfoChange(text: string): InfoChange | null {
   }
 }
 
-/** Throws TypeError if an object is missing. */
+/** Validates parsed JSON. Throws TypeError if a nested object is missing. */
 function isValid(change: InfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;

@@ -1,6 +1,6 @@
 /**
  * The cluster version says which entries, messages and files every member understands. An entry in the log raises it, and it
- * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (V1).
+ * never falls. Whatever an earlier release would refuse or read differently waits for `ClusterInfo.version` (rule V1).
  *
  *   1   release 0.1 (08cada9)
  *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
@@ -12,43 +12,43 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 
-/** Of a cluster whose log names no version, and of a program that reports none. */
+/** The version assumed when a cluster's log or a peer reports none. */
 export const FIRST_VERSION = 1;
 
-/** From here on, snapshots are checkpoints: they name segments, and contain no keys. */
+/** The first version whose snapshots are checkpoints, which list segments instead of containing keys. */
 export const SEGMENTS_VERSION = 2;
 
-/** From here on, leaders save the remaining time of leases. */
+/** The first version in which leaders save the remaining TTL of leases. */
 export const SAVED_TTLS_VERSION = 2;
 
-/** Programs from here on know long member ids (storage/member-ids.ts). */
+/** The first version that supports long member ids (storage/member-ids.ts). */
 export const LONG_IDS_VERSION = 3;
 
-/** From here on, HashKV is etcd's number. */
+/** The first version in which HashKV returns the same hash as etcd. */
 export const ETCD_HASH_VERSION = 3;
 
-/** From here on, the time and the author of a command are stored. Earlier versions ignore these fields. */
+/** The first version that stores the time and author of a command. Earlier versions ignore these fields. */
 export const STAMPS_VERSION = 3;
 
-/** From here on, entries can set limits (limits.ts). */
+/** The first version in which entries can set limits (limits.ts). */
 export const LIMITS_VERSION = 3;
 
-/** From here on, one question to the leader can renew several leases. */
+/** The first version in which one request to the leader can renew several leases. */
 export const SHARED_RENEWALS_VERSION = 3;
 
-/** From here on, configurations have the incarnations of the members (P18). */
+/** The first version whose Raft configurations record each member's incarnation. */
 export const INCARNATIONS_VERSION = 4;
 
-/** From here on, a state has a lineage (state/lineage.ts), and entries can name archives. */
+/** The first version in which a state has a lineage (state/lineage.ts), and entries can register archives. */
 export const LINEAGE_VERSION = 4;
 
-/** From here on, stamps follow a clock that is set back (H2). */
+/** The first version in which revision timestamps can go backwards after the clock is set back. */
 export const STEPS_BACK_VERSION = 4;
 
-/** Clients have sessions, which do not displace those of frontends and members. */
+/** The first version with retry sessions for clients. These never evict the sessions of frontends and members. */
 export const CLIENT_SESSIONS_VERSION = 4;
 
-/** From here on, a cluster can be a standby (standby/). */
+/** The first version in which a cluster can be a standby (standby/). */
 export const STANDBY_VERSION = 4;
 
 /** The highest cluster version that this program understands. */
@@ -59,7 +59,7 @@ export function reportedVersion(field: number | undefined): number {
   return field ?? FIRST_VERSION;
 }
 
-/** Returns the error for a `program` that must not take part in the cluster (V4); null if it may. */
+/** Returns an error if `program` is too old for the cluster version, otherwise null. */
 export function tooOld(
   clusterVersion: number,
   supported: number = SUPPORTED_VERSION,

@@ -1,44 +1,50 @@
-/** The values of a store that cannot be read, until a copy from another member is stored in their place (G6). */
+/** Tracks values that are unreadable on disk, until a copy from another member replaces them (rule G6). */
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyVersion } from "./key-version.ts";
 import type { VersionId } from "./store/version-table.ts";
 
-/** Names a value at every member. */
+/** Identifies a value in a way that is the same on every member. */
 export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" | "valueChecksum">;
 
 /**
- * "sought": the other members are being asked. "overdue": for seconds, one that may have a copy has not answered. "lost": no member
- * has a copy. "unreadable": no member has sent one, but a file that may have it cannot be read. "abandoned": no member is asked, because
- * the store does not belong to a running member.
+ * The state of the search for an intact copy of a value:
+ * - "sought": the other members are being asked.
+ * - "overdue": a member that may have a copy has not answered for seconds.
+ * - "lost": no member has a copy.
+ * - "unreadable": no member has sent a copy, but a file that may have one cannot be read.
+ * - "abandoned": no member is asked, because the store does not belong to a running member.
  */
 export type Search = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
 
-/** What the file of a value throws if the system refuses the read. Its bytes may be intact. */
+/** Thrown when the operating system fails the read of a value. The bytes on disk may be intact. */
 export class UnreadableError extends RaftKvError {
   constructor(message: string) {
     super("corruption", message);
   }
 }
 
-/** What a member has of a value. "unknown": it has not read all files that may have the value. */
+/** The result of looking up a copy of a value. "unknown" means that some files that may hold it were not read. */
 export type Copy = Uint8Array | "none" | "unknown";
 
 const SHOWN_KEY_BYTES = 200;
 
-/** What a read of the value throws. */
+/** The error thrown by a read of a damaged value. It also tracks the repair. */
 export class DamagedValue extends RaftKvError {
   readonly id: VersionId;
   readonly value: ValueName;
   search: Search;
   /** Whether a copy has arrived, or the version is freed. */
   isGone = false;
-  /** Whether it is lost, and no other member applies the log, so that no entry has to wait for it. */
+  /**
+   * Whether entries are applied without waiting for the value. That is safe once it is lost and no other member applies
+   * the log.
+   */
   isGivenUp = false;
   readonly #waiting = new Set<() => void>();
 
-  /** `why` names the file. */
+  /** `why` is the error message, which names the damaged file. */
   constructor(id: VersionId, value: ValueName, why: string, search: Search) {
     super("corruption", why);
     this.id = id;
@@ -60,7 +66,7 @@ export class DamagedValue extends RaftKvError {
     return `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision}`;
   }
 
-  /** For a client that gets no value. */
+  /** The error message for a client whose read fails. */
   get explanation(): string {
     if (this.value.key === "" && this.value.modRevision === 1)
       return 'data that the standby has not applied yet is damaged: restart "raftkv follow run"';
@@ -96,10 +102,10 @@ function shown(key: ByteString): string {
 export class DamagedValues {
   /** Called when there is something to repair. null: this store is not repaired. */
   onFound: (() => void) | null = null;
-  /** Whether a segment was found damaged since the collection has last looked. */
+  /** Whether a segment was found damaged since garbage collection last checked. */
   hasNewSegment = false;
   readonly missing = new Map<VersionId, DamagedValue>();
-  /** Checked copies, until they are in a segment. */
+  /** Verified copies from other members, held in memory until they are written to a segment. */
   readonly copies = new Map<VersionId, Buffer>();
 
   segmentDamaged(): void {
@@ -115,7 +121,7 @@ export class DamagedValues {
     return damaged;
   }
 
-  /** Returns false unless the value is still missing, and `bytes` has its length and checksum. */
+  /** Stores a copy. Returns false if the value is no longer missing, or the length or checksum is wrong. */
   accept(damaged: DamagedValue, bytes: Uint8Array): boolean {
     if (damaged.isGone || !isCopy(damaged.value, bytes)) return false;
     this.forget(damaged.id);
@@ -144,7 +150,7 @@ export function isCopy({ valueLength, valueChecksum }: ValueName, bytes: Uint8Ar
   return bytes.length === valueLength && crc32(bytes) === valueChecksum;
 }
 
-/** For `catch`: rethrows anything but a damaged value that is worth waiting for. */
+/** Returns a caught error if it is a damaged value that may still be repaired. Rethrows any other error. */
 export function awaitable(error: unknown): DamagedValue {
   if (error instanceof DamagedValue && error.mayArrive) return error;
   throw error;

@@ -1,13 +1,13 @@
 import type { ByteString } from "../../base/byte-string.ts";
 
-/** The keys from `start` on, in the order of their bytes, up to `end`, which is not included. */
+/** The half-open key range [`start`, `end`), in byte order. */
 export interface KeyRange {
   readonly start: ByteString;
-  /** null: there is no end. */
+  /** The exclusive end, or null for an unbounded range. */
   readonly end: ByteString | null;
 }
 
-/** It is recognised without a look at `end`, which would make the runtime join the two parts in new memory. */
+/** A range of one key. `instanceof` recognizes it without reading `end`, which would flatten that rope string and allocate. */
 class SingleKey implements KeyRange {
   readonly start: ByteString;
   readonly end: ByteString;
@@ -23,7 +23,7 @@ export function singleKey(key: ByteString): KeyRange {
 }
 
 export function keysWithPrefix(prefix: ByteString): KeyRange {
-  // The highest byte cannot be raised, so it takes the one before it.
+  // 0xff cannot be incremented, so drop trailing 0xff bytes and increment the byte before them.
   const kept = prefix.replace(/\xff+$/, "");
   if (kept === "") return { start: prefix, end: null };
   const last = kept.charCodeAt(kept.length - 1);

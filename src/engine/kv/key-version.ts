@@ -3,28 +3,28 @@ import type { ByteString } from "../../base/byte-string.ts";
 /** Counts the transactions that changed something. An empty store has revision 1. */
 export type Revision = number;
 
-/** An int64: clients choose some of them. */
+/** Lease ids are bigints, because clients may choose any int64. */
 export type LeaseId = bigint;
 
 export const NO_LEASE: LeaseId = 0n;
 
-/** What one change made of a key. */
+/** One MVCC version of a key: the result of a put or a deletion. */
 export interface KeyVersion {
   readonly key: ByteString;
-  /** null: the key was deleted. Each access reads it, perhaps from disk, and throws RaftKvError if it is damaged. */
+  /** The value, or null for a deletion. Each access may read from disk, and throws RaftKvError if the value is damaged. */
   readonly value: ByteString | null;
   readonly valueLength: number;
-  /** CRC-32. */
+  /** The CRC-32 of the value. */
   readonly valueChecksum: number;
-  /** Like `value`, into `target[at..at+valueLength)`. `isAlone`: no other value is wanted, so nothing is read ahead. */
+  /** Copies the value into `target` at offset `at`. `isAlone` disables read-ahead, for callers that need only this value. */
   readValue(target: Buffer, at: number, isAlone?: boolean): void;
-  /** When the key was last created. 0 for a deletion, as `version`. */
+  /** The revision at which the key was last created. This and `version` are 0 for a deletion. */
   readonly createRevision: Revision;
   readonly modRevision: Revision;
   /** Counts the changes since the key was created. */
   readonly version: number;
   readonly lease: LeaseId;
-  /** Its row in the store. */
+  /** The version's row in the VersionTable. */
   readonly id: number;
 }
 

@@ -8,14 +8,14 @@ import { NO_LEASE, type LeaseId } from "./key-version.ts";
 export interface Lease {
   readonly id: LeaseId;
   readonly ttlSeconds: number;
-  /** The time that a new leader gives it, from 1 to `ttlSeconds`; null: the whole time. */
+  /** The saved remaining TTL that a new leader starts from, 1 to `ttlSeconds`. Null means the full TTL. */
   readonly remainingSeconds: number | null;
-  /** Tells it from an earlier lease with the same id: the log index of its grant, or 0 if that was before cluster version 2. */
+  /** The log index of the grant, which distinguishes leases that reuse an id. 0 if granted before cluster version 2. */
   readonly grantIndex: number;
   readonly keys: ReadonlySet<ByteString>;
 }
 
-/** What a leader has saved of the time of a lease. */
+/** The remaining TTL of a lease, as a leader has saved it in the log. */
 export type SavedTtl = Pick<Lease, "id" | "grantIndex" | "remainingSeconds">;
 
 interface StoredLease extends Lease {
@@ -30,7 +30,7 @@ export interface LeaseListener {
 }
 
 export class Leases {
-  /** Set while this server leads. It changes nothing here. */
+  /** Observes grants and removals while this server is the leader. It must not modify the leases. */
   listener: LeaseListener | null = null;
   readonly #leases = new Map<LeaseId, StoredLease>();
 
@@ -46,7 +46,7 @@ export class Leases {
     return this.#leases.get(id) ?? null;
   }
 
-  /** In the order in which they were granted. */
+  /** Returns all leases in the order in which they were granted. */
   all(): IterableIterator<Lease> {
     return this.#leases.values();
   }
@@ -60,20 +60,23 @@ export class Leases {
     return true;
   }
 
-  /** Sets `remainingSeconds`. 0, null and more than the TTL mean the whole time. Does nothing if the lease is gone. */
+  /** Sets `remainingSeconds`. 0, null and more than the TTL mean the full TTL. Does nothing if the lease is gone. */
   setRemaining(id: LeaseId, seconds: number | null): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;
     lease.remainingSeconds = seconds !== null && seconds > 0 && seconds <= lease.ttlSeconds ? seconds : null;
   }
 
-  /** Only for a standby, which counts no time. A frozen state keeps the former object. */
+  /**
+   * Changes a TTL on a standby, where leases do not expire. Replaces the object, because a frozen state may share the
+   * old one.
+   */
   setTtl(id: LeaseId, ttlSeconds: number): void {
     const lease = this.#leases.get(id);
     if (lease !== undefined) this.#leases.set(id, { ...lease, ttlSeconds });
   }
 
-  /** Only for loading a snapshot. Returns false if the lease does not exist. */
+  /** Restores a saved TTL from a snapshot. Returns false if the lease does not exist. */
   restore({ id, grantIndex, remainingSeconds }: SavedTtl): boolean {
     const lease = this.#leases.get(id);
     if (lease === undefined) return false;
@@ -82,7 +85,7 @@ export class Leases {
     return true;
   }
 
-  /** Its keys must have been deleted before. */
+  /** Removes a lease. The caller must delete its keys first. */
   remove(id: LeaseId): void {
     const lease = this.#leases.get(id);
     if (lease === undefined) return;

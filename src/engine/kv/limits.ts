@@ -1,10 +1,10 @@
 /**
  * The limits that root has set for prefixes and users. They are replicated as a part of ClusterInfo, but decide only what a member
- * proposes or serves (Q1): no entry is applied differently because of them. api/limits/ enforces them.
+ * proposes or serves (rule Q1): no entry is applied differently because of them. api/limits/ enforces them.
  */
 import type { ByteString } from "../../base/byte-string.ts";
 
-/** The keys that exist under a prefix, and the bytes of these keys and their values. History does not count. */
+/** Quotas limit the number of live keys under a prefix, and the size of those keys and values. History does not count. */
 export const QUOTAS = ["keys", "bytes"] as const;
 export const RATES = [
   "writesPerSecond",
@@ -27,11 +27,11 @@ export interface LimitSubject {
 
 /** An absent measure is not limited. The numbers are for the whole cluster. A quota can be 0, and a rate cannot. */
 export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, number>>> {
-  /** Calls are only counted and logged. */
+  /** In a dry run, calls over the limit are counted and logged, but not rejected. */
   readonly isDryRun: boolean;
 }
 
-/** Members propose no further limit. Each write is compared with all of them. */
+/** The number of limits is capped, because each write is checked against all of them. */
 export const MAX_LIMITS = 256;
 export const MAX_LIMIT_NAME_BYTES = 1024;
 
@@ -39,7 +39,7 @@ export function isQuota(measure: Measure): measure is Quota {
   return measure === "keys" || measure === "bytes";
 }
 
-/** Returns a text that only this subject has. */
+/** Returns a unique string id for a subject. */
 export function subjectId({ scope, name }: LimitSubject): ByteString {
   return `${scope} ${name}`;
 }
@@ -48,7 +48,10 @@ export function isSameSubject(left: LimitSubject, right: LimitSubject): boolean 
   return left.scope === right.scope && left.name === right.name;
 }
 
-/** Returns the limits with `limit` in place of the one for `subject`, in the order of their subjects. The others keep their identity. */
+/**
+ * Returns the sorted limits with the one for `subject` replaced, or removed if `limit` is null. Other limit objects are
+ * reused.
+ */
 export function withLimit(
   limits: readonly Limit[],
   subject: LimitSubject,
@@ -64,7 +67,7 @@ export function isSubject({ scope, name }: LimitSubject): boolean {
   return (scope === "prefix" || scope === "user") && typeof name === "string";
 }
 
-/** Checks only the types, so that an entry stays valid when `limitProblem` changes (D1). */
+/** Checks only the types of a limit, so that a committed entry stays valid when the rules in `limitProblem` change. */
 export function isLimit(limit: Limit): boolean {
   const hasNumbers = MEASURES.map((measure) => limit[measure] ?? 0).every(
     (n) => Number.isSafeInteger(n) && n >= 0,
@@ -72,7 +75,7 @@ export function isLimit(limit: Limit): boolean {
   return isSubject(limit) && hasNumbers && typeof limit.isDryRun === "boolean";
 }
 
-/** Returns why a member does not propose the limit; null if it does. */
+/** Validates a new limit before it is proposed. Returns an error message, or null if it is valid. */
 export function limitProblem(limit: Limit): string | null {
   if (!isLimit(limit)) return "the numbers of a limit must be whole, not negative, and below 2^53";
   if (limit.name.length > MAX_LIMIT_NAME_BYTES)

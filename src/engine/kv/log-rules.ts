@@ -1,22 +1,22 @@
 /**
  * The numbers that decide what a committed entry does. NEVER change one: members of two versions would diverge, and a replay
- * could lose an acknowledged write (D1). For another value, let new entries carry it, from a new cluster version on. Limits
+ * could lose an acknowledged write (rule D1). For another value, let new entries carry it, from a new cluster version on. Limits
  * that only decide what is proposed do not belong here: see admission.ts.
  */
 
 /** The result limit of an entry that carries none. */
 export const IMPLIED_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
-/** What each key of a range counts towards the result limit besides its value: it takes time to find. */
+/** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
 export const KEY_BYTES = 256;
 
-/** Within how many others a transaction can be. Decoding and running it are recursive. */
+/** The maximum nesting depth of transactions, which are decoded and run recursively. */
 export const MAX_NESTING = 128;
 
-/** How many requests are remembered, and how many routed calls. */
+/** How many client requests, and how many routed calls, are remembered to detect retries. */
 export const RETRY_WINDOW_CAPACITY = 65_536;
 
-/** How many frontends have a session. */
+/** The maximum number of retry sessions. */
 export const SESSION_CAPACITY = 1024;
 
 /** The sessions of clients have ids from here to twice that. Those of frontends and members have 48 bits. */
@@ -27,15 +27,15 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * One routed call drops at most this many answered ones, so that no call takes long to apply. What is left is dropped when
- * its place is needed.
+ * One routed call evicts at most this many answered calls, which bounds its apply time. The rest are evicted when the
+ * retry window is full.
  */
 export const MAX_RELEASED = 1024;
 
-/** Longer answers are not remembered: all servers would keep many of them. Those of locks and elections are shorter. */
+/** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
 export const MAX_ANSWER_BYTES = 1024;
 
-/** Of a lease that a standby knows only from a key, until its agent has asked the source. */
+/** The TTL that a standby assumes for a lease that it knows only from a key, until its agent fetches the real TTL. */
 export const PLACEHOLDER_TTL_SECONDS = 60;
 
 /** The user without whom authentication cannot be enabled, and the role that may do everything. */

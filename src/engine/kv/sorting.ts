@@ -1,8 +1,8 @@
-/** Sorts that work in steps. */
+/** Incremental sorts that yield regularly, so that they do not block the event loop. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Pace, Steps } from "./steps.ts";
 
-/** A sort handles so many items between two looks at the pace, at most. 8 take as long as a key. */
+/** The maximum number of items between two checks of the step budget. 8 items count as one key. */
 const ITEMS_AT_ONCE = 256;
 
 /** Sorts by merging, a part in each step. Equal items keep their order. */
@@ -36,7 +36,7 @@ export function* sortedInSteps<T>(
   return from;
 }
 
-/** The runtime sorts the keys of so many steps in a few milliseconds, three times as fast as the steps do. */
+/** Up to this many steps' worth of keys use the native sort, which is three times as fast and takes a few milliseconds. */
 const STEPS_AT_ONCE = 10;
 
 export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<ByteString[]> {
@@ -44,7 +44,7 @@ export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<Byte
   return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), pace);
 }
 
-/** Of the radix sort. */
+/** The maximum digit width of the radix sort. */
 const MAX_DIGIT_BITS = 11;
 
 /**
@@ -90,7 +90,7 @@ export function* positionsByNumber(
   return from;
 }
 
-/** Returns the first position of `positionsByNumber`, without sorting. Each caller of a lock asks for one key in this way. */
+/** Returns the position of the lowest number, without sorting. Lock clients send such a query on every acquisition. */
 export function* positionOfLowest(
   count: number,
   numberAt: (position: number) => number,
@@ -109,7 +109,7 @@ export function* positionOfLowest(
   return position;
 }
 
-/** Does light work on the items from 0 to `count` - 1, some at a time. */
+/** Calls `work` on batches of the positions 0 to `count` - 1, and yields when the step budget is spent. */
 export function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
   const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
   for (let start = 0; start < count; start += atOnce) {

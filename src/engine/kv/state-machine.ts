@@ -34,13 +34,13 @@ import { takeStep } from "./standby/take-step.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
-  /** The command took effect. `long` takes the place of a response that is too long to be remembered. */
+  /** The command took effect. `long` holds the result if the response is too large to cache for retries. */
   | { readonly kind: "applied"; readonly answer: Answer; readonly long?: OperationResult }
   /** The command repeats an earlier one, and changed nothing. `answer`: what the first one got; null: it is not known. */
   | { readonly kind: "repeated"; readonly answer: RememberedCall["answer"] }
   /** The command may have taken effect before; this is no longer known. Nothing changed. */
   | { readonly kind: "expired" }
-  /** The command does not fit the state of the store. Nothing changed. */
+  /** The command is not valid in the store's current state. Nothing changed. */
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
 const REPEATED: CommandResult = { kind: "repeated", answer: null };
@@ -52,7 +52,7 @@ const EXPIRED: CommandResult = { kind: "expired" };
  * It depends on the log alone, so servers that have applied the same entries have the same state.
  */
 export class KvStateMachine {
-  /** Called before the load of a standby replaces the store. */
+  /** Called before a standby's full load replaces the store. */
   onReplacing: (() => void) | null = null;
   /** Called before a compaction takes effect. */
   onCompacting: ((revision: Revision, isOfClient: boolean) => void) | null = null;
@@ -64,10 +64,10 @@ export class KvStateMachine {
   #appliedIndex = 0;
   #lineage = new LineageRecorder();
   readonly #tuning: StoreTuning;
-  /** The entry after `#appliedIndex`, if it takes more steps. */
+  /** The entry after `#appliedIndex`, while it is being applied in several steps. */
   #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
   #awaited: DamagedValue | null = null;
-  /** Of the entry that was begun last; null: its revision gets no stamp. */
+  /** The author of the current entry, or null if its revision gets no stamp. */
   #author: ByteString | null = null;
 
   /** The capacity of the retry window must be the same on every server. Only tests change it. */
@@ -97,7 +97,7 @@ export class KvStateMachine {
     return this.#store.revision;
   }
 
-  /** The time of the applied log (H2), since the epoch; 0 if none had one. */
+  /** The timestamp of the applied log, since the Unix epoch. 0 if no entry has had one. */
   get timeMs(): number {
     return this.#store.stamps.timeMs;
   }
@@ -119,17 +119,17 @@ export class KvStateMachine {
     return this.#clusterInfo;
   }
 
-  /** For reading, and for the upkeep of its segments. A snapshot from a leader replaces it, and so does the load of a standby. */
+  /** The current store, for reads and segment maintenance. Installing a snapshot or loading a standby replaces it. */
   get store(): RevisionStore {
     return this.#store;
   }
 
-  /** The store that the running entry is filling. Its segments must be written, too. */
+  /** The store that a standby's load is building. Its segments must be written to disk, too. */
   get nextStore(): RevisionStore | null {
     return this.#nextStore;
   }
 
-  /** Whether `begin` has returned null, and `resume` no result yet. Leases may have lost keys that readers still see. */
+  /** Whether an entry is partly applied. Meanwhile, a lease's key set may lack keys that readers still see. */
   get isApplying(): boolean {
     return this.#running !== null;
   }
@@ -139,7 +139,7 @@ export class KvStateMachine {
     return this.#awaited;
   }
 
-  /** Returns undefined for a missing key, which is different from the value "" (C4). */
+  /** Returns undefined for a missing key, which is different from the value "". */
   get(key: ByteString): ByteString | undefined {
     const version = this.#store.get(key);
     return version === null ? undefined : textOfValue(version, true);
@@ -153,7 +153,7 @@ export class KvStateMachine {
     return isRouted || this.#retries.hasRequest(command);
   }
 
-  /** See `Sessions.mayHaveForgotten`. */
+  /** Returns whether a call may have been applied at `sinceRevision` or later, and then evicted from the retry window. */
   mayHaveForgotten(routed: RoutedCall, sinceRevision: number): boolean {
     return this.#retries.sessions.mayHaveForgotten(routed, sinceRevision);
   }
@@ -202,7 +202,10 @@ export class KvStateMachine {
     return this.#finish(command, result);
   }
 
-  /** Ends a transaction whose comparison waits for a value, without any effect. Never for a member of a cluster: the others apply it. */
+  /**
+   * Skips a transaction whose comparison needs a lost value. This is unsafe if other members apply the log: they would
+   * diverge.
+   */
   leaveOut(): void {
     assert(this.#awaited?.isGivenUp === true, "the entry waits for a value that is given up");
     this.#awaited = null;
@@ -221,7 +224,7 @@ export class KvStateMachine {
     if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
   }
 
-  /** See `freezeState`. */
+  /** Returns a point-in-time view of the state for a snapshot. Only valid between two entries. */
   freeze(): FrozenState {
     return freezeState(this.#settledState());
   }
@@ -252,7 +255,7 @@ export class KvStateMachine {
     };
   }
 
-  /** Begins to hash the present state. Like `freeze`, only between two entries, and it takes as long. */
+  /** Starts hashing a frozen view of the state. Only valid between two entries. */
   hash(hasKeys: boolean = true): StateHash {
     const { store, auth, clusterInfo, retries } = this.#settledState();
     return new StateHash(
@@ -261,7 +264,7 @@ export class KvStateMachine {
     );
   }
 
-  /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */
+  /** Replaces the state by that of a snapshot, which must not be older. The caller must not use `state` again. */
   restore(state: KvState): void {
     const { appliedIndex, store, retries, auth, clusterInfo } = state;
     assert(
@@ -289,7 +292,7 @@ export class KvStateMachine {
     return result;
   }
 
-  /** Returns null for a command that runs in steps. */
+  /** Runs a command unless it is a duplicate, or an alarm or standby mode blocks it. Returns null if it needs more steps. */
   #runOnce(index: number, command: Command): CommandResult | null {
     if (this.#clusterInfo.isStandby && isOfClient(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
@@ -360,7 +363,10 @@ export class KvStateMachine {
     return this.#applied("");
   }
 
-  /** Returns a value that the answer waits for. With a lost one the command takes effect, and only its answer fails. */
+  /**
+   * Commits and builds the response, or returns the damaged value that the response must wait for. If the value is
+   * lost, the command still takes effect, and only its response fails.
+   */
   #appliedWith(result: OperationResult | Buffer): CommandResult | DamagedValue {
     if (Buffer.isBuffer(result)) return this.#applied(result.toString("latin1"));
     let response: ByteString | null = null;
@@ -384,7 +390,7 @@ export class KvStateMachine {
   }
 }
 
-/** Returns whether a standby refuses the command. The leader's own compactions have no routing ids. */
+/** Returns whether a command is a client write, which a standby refuses. The leader's own compactions have no routing ids. */
 function isOfClient(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;
   return command.kind !== "standby" && declarationOf(command).changes !== "metadata";
@@ -395,13 +401,13 @@ function* finishedWith(outcome: ChangeOutcome): Steps<ChangeOutcome> {
   return outcome;
 }
 
-/** Returns what a repetition of the command is told. */
+/** Returns the response to cache for retries of the command. */
 function rememberedAnswer(result: CommandResult): RememberedCall["answer"] {
   if (result.kind === "refused") return result.why;
   return result.kind === "applied" && result.long === undefined ? result.answer : null;
 }
 
-/** Of several writes to a key, only the last one takes effect. */
+/** Returns the last value written to each key. */
 function lastWrites(writes: readonly Write[]): ReadonlyMap<ByteString, ByteString> {
   return new Map(writes.map(({ key, value }) => [key, value]));
 }

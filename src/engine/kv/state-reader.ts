@@ -18,6 +18,6 @@ type Readable =
 
 /** What api/, watch/ and lease/ may use of the state machine. */
 export interface StateReader extends Pick<KvStateMachine, Readable> {
-  /** A snapshot from a leader replaces it. */
+  /** The current store. Installing a snapshot replaces this object. */
   readonly store: StoreReader;
 }

@@ -1,12 +1,12 @@
 import type { DamagedValue } from "./damaged-values.ts";
 
 /**
- * Work in steps. Its owner may do other things between them, and must take all steps or call `return`. A step that yields a DamagedValue
- * cannot read that value. Further steps make no progress until the value's `onChange` fires.
+ * A long computation as a generator, so that the caller can do other work between its steps. The caller must run it to
+ * the end or call `return`. A step that yields a DamagedValue is blocked until that value's `onChange` fires.
  */
 export type Steps<R> = Generator<DamagedValue | void, R, void>;
 
-/** Takes all steps at once. */
+/** Runs all steps synchronously, and returns the result. */
 export function complete<R>(steps: Generator<unknown, R, void>): R {
   for (;;) {
     const step = steps.next();
@@ -14,10 +14,10 @@ export function complete<R>(steps: Generator<unknown, R, void>): R {
   }
 }
 
-/** A step of any number of keys ends after this time. On a slow disk, each value can take milliseconds to read. */
+/** The time limit of a step. A key count is not enough, because a slow disk can take milliseconds per value. */
 const STEP_MS = 4;
 
-/** Tells long work when a step is over. No result may depend on where the steps end. */
+/** The work and time budget of a step, which tells a long computation when to yield. No result may depend on where steps end. */
 export class Pace {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
@@ -25,17 +25,17 @@ export class Pace {
   /** Set by the first `spend` of a step, so that the time between steps does not count. */
   #endsAtMs: number | null = null;
 
-  /** Without `nowMs`, steps end by their keys alone. */
+  /** Without the clock `nowMs`, only the key count limits a step. */
   constructor(stepKeys: number, nowMs?: () => number) {
     this.stepKeys = stepKeys;
     this.#nowMs = nowMs;
   }
 
-  /** Counts work on so many keys. Returns whether it is time to yield. */
+  /** Charges the work for `keys` keys to the budget. Returns whether it is time to yield. */
   spend(keys: number): boolean {
     const before = this.#spent;
     this.#spent += keys;
-    // Reading the clock costs more than a fraction of a key does.
+    // Read the clock at most once per whole key, because that costs more than a fraction of a key's work.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#spent);
     if (this.#spent < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
     this.#spent = 0;
@@ -56,5 +56,5 @@ export class Pace {
   }
 }
 
-/** So many bytes of a value take as long to read as a key takes to handle. */
+/** In a step's budget, reading this many value bytes counts as one key. */
 export const BYTES_PER_KEY = 512;

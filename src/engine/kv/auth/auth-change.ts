@@ -8,10 +8,10 @@ import type { KeyRange } from "../key-range.ts";
 import { ACCESS, type Access } from "./permission.ts";
 
 export type AuthChange =
-  /** From now on, clients need rights. `tokenKey` signs their tokens: random text that the leader has chosen. */
+  /** Enables authentication. `tokenKey` is random text, chosen by the leader, that signs tokens. */
   | { readonly kind: "enable"; readonly tokenKey: string }
   | { readonly kind: "disable" }
-  /** `passwordHash` null: the user cannot log in with a password, but with a certificate. */
+  /** A user whose `passwordHash` is null can log in only with a certificate. */
   | { readonly kind: "addUser"; readonly user: ByteString; readonly passwordHash: string | null }
   | { readonly kind: "setPassword"; readonly user: ByteString; readonly passwordHash: string | null }
   | { readonly kind: "deleteUser"; readonly user: ByteString }
@@ -27,7 +27,7 @@ export type AuthChange =
     }
   | { readonly kind: "revokePermission"; readonly role: ByteString; readonly range: KeyRange };
 
-/** In the log, a kind is its place in this list. Kinds may be added at the end, but never changed. */
+/** The log encodes a kind as its index in this list, so the list is append-only. */
 const KINDS = [
   "enable",
   "disable",
@@ -42,7 +42,7 @@ const KINDS = [
   "revokePermission",
 ] as const satisfies readonly AuthChange["kind"][];
 
-/** The numbers of the fields. */
+/** Protobuf field numbers. */
 const KIND = 1;
 const USER = 2;
 const ROLE = 3;

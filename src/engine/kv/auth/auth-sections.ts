@@ -68,7 +68,7 @@ export class AuthLoader {
     return true;
   }
 
-  /** Returns null if something is missing. */
+  /** Returns the loaded state, or null if authentication is enabled without a root user that has the root role. */
   finish(): AuthState | null {
     const [revision, tokenKey, users, roles] = [this.#revision, this.#tokenKey, this.#users, this.#roles];
     const state = new AuthState({ revision, tokenKey, users, roles });
@@ -82,7 +82,7 @@ export class AuthLoader {
       [this.#revision, this.#tokenKey] = [first, second === "" ? null : second];
       return true;
     }
-    // The revision comes first, and counts every change.
+    // The "auth" section must come first: a state with users or roles is past the initial auth revision.
     if (typeof first !== "string" || first === "" || this.#revision === new AuthState().revision)
       return false;
     switch (section) {

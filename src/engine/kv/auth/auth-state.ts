@@ -8,9 +8,9 @@ import { byRange, PermittedKeys, type Permission } from "./permission.ts";
 export interface User {
   /** null: the user cannot log in with a password. */
   readonly passwordHash: string | null;
-  /** The revision of the users and roles with which the password was set. It ends the tokens from before. */
+  /** The auth revision at which the password was set. Tokens issued before it are invalid. */
   readonly passwordRevision: number;
-  /** In order. */
+  /** The user's role names, sorted. */
   readonly roles: readonly ByteString[];
 }
 
@@ -24,15 +24,14 @@ export type AuthRefusal =
   | "permissionNotGranted"
   | "rootUserMissing"
   | "rootRoleMissing"
-  /** The user root, the role root or the bond between them would be removed while authentication is enabled. */
+  /** The change would delete the root user or role, or revoke that role from root, while authentication is enabled. */
   | "rootNeeded";
 
 interface Content {
-  /** Grows with each change, from 1 on. */
+  /** The auth revision. It starts at 1 and grows with each change. */
   readonly revision: number;
   /** Signs the tokens of users. null: authentication is not enabled. */
   readonly tokenKey: string | null;
-  /** By name. */
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
 }
@@ -44,20 +43,20 @@ interface Rights {
 }
 
 /**
- * In place of the key for tokens, after an import from etcd in which no user has a password: there is nothing secret to derive
+ * A placeholder for the token signing key, after an import from etcd in which no user has a password: there is nothing secret to derive
  * a key from, and nobody can log in. The hash of the first password becomes the key.
  */
 export const NO_TOKEN_KEY = "none";
 
 const NOTHING: Content = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
-/** Users, roles, and whether they count. Immutable: a change makes a new state, so that a snapshot can keep the old one. */
+/** Users, roles, and whether authentication is enabled. The state is immutable, so a snapshot needs no copy. */
 export class AuthState implements Content {
   readonly revision: number;
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
   readonly roles: ReadonlyMap<ByteString, readonly Permission[]>;
-  /** By user, filled when they are needed. */
+  /** A lazily filled cache of each user's merged permissions. */
   readonly #rights = new Map<ByteString, Rights>();
 
   constructor({ revision, tokenKey, users, roles }: Content = NOTHING) {
@@ -154,7 +153,7 @@ export class AuthState implements Content {
     }
   }
 
-  /** Takes the role from its users, too. */
+  /** Deletes a role, and revokes it from all users. */
   #withoutRole(name: ByteString): AuthState | AuthRefusal {
     if (this.isEnabled && name === ROOT) return "rootNeeded";
     if (!this.roles.has(name)) return "roleNotFound";
@@ -190,7 +189,7 @@ export class AuthState implements Content {
         read: new PermittedKeys(permissions, "read"),
         write: new PermittedKeys(permissions, "write"),
       };
-      // Anybody can ask for the rights of users that do not exist.
+      // Unknown users are not cached, because any client could grow the cache with made-up names.
       if (this.users.has(user)) this.#rights.set(user, rights);
     }
     return rights;

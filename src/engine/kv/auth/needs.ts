@@ -10,7 +10,10 @@ export type RequiredPermission = { readonly access: "read" | "write"; readonly r
 
 export type LeaseStore = Pick<StoreReader, "leases">;
 
-/** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
+/**
+ * Yields the permissions that an operation needs. `checked` holds the leases that earlier puts of the transaction have
+ * covered, because rechecking a large lease for every put takes seconds.
+ */
 export function* permissionsOfOperation(
   operation: Operation,
   store: LeaseStore,
@@ -26,7 +29,7 @@ export function* permissionsOfOperation(
       const lease = operation.lease ?? NO_LEASE;
       if (checked?.has(lease)) return;
       checked?.add(lease);
-      // Otherwise the user could not revoke the lease, or would delete the keys of others with it.
+      // Attaching a key to a lease needs write access to all keys of the lease, because revoking it deletes them all.
       return yield* writingKeysOf(lease, store);
     }
     case "delete": {
@@ -47,7 +50,7 @@ export function* permissionsOfOperation(
   }
 }
 
-/** Returns what a user needs to delete the keys of a lease, or to keep them. */
+/** Yields write access to each key of a lease, which a user needs to revoke or renew the lease. */
 export function* writingKeysOf(
   lease: LeaseId,
   { leases }: LeaseStore,

@@ -1,4 +1,4 @@
-/** Which hashes of passwords etcd can check. */
+/** Recognizes bcrypt hashes, the only password hashes that etcd can verify. */
 import { textOf } from "../../../base/byte-string.ts";
 import type { AuthState } from "./auth-state.ts";
 
@@ -13,7 +13,7 @@ export function bcryptCost(hash: string): number | null {
   return digits === undefined ? null : Number(digits);
 }
 
-/** Returns the users whose password has another hash, in order. */
+/** Returns the sorted names of the users whose password hash is not bcrypt. */
 export function usersWithoutBcrypt({ users }: AuthState): readonly string[] {
   const others = [...users].filter(
     ([, { passwordHash: hash }]) => hash !== null && bcryptCost(hash) === null,

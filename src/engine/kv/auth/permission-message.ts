@@ -1,4 +1,4 @@
-/** Not in permission.ts, because the dashboard imports that, and browsers have no Buffer. */
+/** Encodes permissions as protobuf. This is separate from permission.ts, which the dashboard imports: browsers have no Buffer. */
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { ACCESS, type Permission } from "./permission.ts";

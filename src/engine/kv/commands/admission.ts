@@ -5,10 +5,10 @@
  */
 import type { Command } from "./command.ts";
 
-/** As in etcd, unless --max-txn-ops says otherwise. */
+/** The default of --max-txn-ops, the same as etcd's. */
 export const MAX_OPERATIONS = 128;
 
-/** Every server finds the keys of a transaction's result, and holds 8 bytes for each. No value is read for that. */
+/** Limits the keys in a transaction's result, because every server holds 8 bytes for each while it applies the entry. */
 export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
 
 /** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */

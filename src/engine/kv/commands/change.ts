@@ -22,13 +22,13 @@ import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
 
 export type ChangeOutcome =
-  /** `result`: that of an operation, or else etcd's response without its header. */
+  /** `result` is an OperationResult for an operation. For other commands it is etcd's encoded response, without the header. */
   | { readonly kind: "done"; readonly result: OperationResult | Buffer }
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
 const EMPTY = encodeMessage([]);
 
-/** `index` is the log index of the command. The caller must `commit` the store. */
+/** Applies the command at log index `index` to the store. The caller must `commit` the store. */
 export function* change(
   store: RevisionStore,
   command: Exclude<
@@ -86,7 +86,7 @@ export function compactionRefusal(store: RevisionStore, revision: Revision): Com
   return revision > store.revision ? "futureRevision" : null;
 }
 
-/** Entries of release 0.1 can lack an id. Then the lease gets the first free one from its log index on. */
+/** Grants a lease. If the entry has no id, as release 0.1 allowed, uses the first free id at or above the log index. */
 function grantLease(
   store: RevisionStore,
   { lease, ttlSeconds }: GrantLeaseCommand,
@@ -95,7 +95,7 @@ function grantLease(
 ): ChangeOutcome {
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
-  // Snapshots of version 1 have no place for the index.
+  // Snapshots of cluster version 1 cannot store the grant index.
   const grantIndex = clusterVersion > FIRST_VERSION ? index : 0;
   if (!store.leases.grant(id, ttlSeconds, grantIndex)) return { kind: "refused", why: "leaseExists" };
   return { kind: "done", result: encodeLeaseGrant(id, ttlSeconds) };

@@ -15,7 +15,7 @@ import { isTransaction, type Operation } from "../txn/transaction.ts";
 import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
 import { codecOf, INFO_CHANGE, COMMANDS, declarationOf } from "./declarations.ts";
 
-/** The numbers of the fields. */
+/** Protobuf field numbers. */
 const KEY = 2;
 const VALUE = 3;
 const CLIENT_ID = 4;
@@ -29,7 +29,7 @@ const MAX_RESULT_KEYS = 32;
 const TIME = 41;
 const AUTHOR = 42;
 
-/** Constants, because `read` compares each tag with most of them. */
+/** The tags are precomputed, because `read` compares each field's tag with most of them. */
 const KEY_TAG = bytesTag(KEY);
 const VALUE_TAG = bytesTag(VALUE);
 const ROUTER_ID_TAG = integerTag(ROUTER_ID);
@@ -53,13 +53,16 @@ const OPERATION_KIND = COMMANDS.operation.number;
 const CODECS = new Map(Object.values(COMMANDS).map(({ number, codec }) => [number, codec]));
 assert(CODECS.size === Object.keys(COMMANDS).length, "each kind of command has its own number");
 
-/** A larger command is decoded again: no limit counts what is kept, and an operation can take 30 times its encoded size. */
+/**
+ * Limits on the commands that are cached between validation and apply. The cache has no total limit, and a decoded
+ * operation can take 30 times its encoded size.
+ */
 const MAX_KEPT_BYTES = 16 * 1024;
 const MAX_KEPT_PARTS = 4;
 
 const writer = new ChainWriter();
 
-/** `routed` and `author` take the place of those that the command has. */
+/** Encodes a command. `routed` and `author` override the command's own fields. */
 export function encodeCommand(
   command: Command,
   routed: RoutedCall | null = command.routed,
@@ -94,7 +97,7 @@ export function encodeCommand(
   return writeTime(writer.toBuffer(TIME_BYTES), command.timeMs ?? 0);
 }
 
-/** Returns an encoded command with a time. Changes `bytes` only if its time is empty: otherwise it may be an entry already. */
+/** Sets the time of an encoded command. Writes in place only if the time is 0: otherwise the log may already share `bytes`. */
 export function withTime(bytes: Buffer, timeMs: number): Buffer {
   const hasField = beginsWithTime(bytes);
   if (hasField && bytes.readDoubleLE(2) === 0) return writeTime(bytes, timeMs);
@@ -129,7 +132,7 @@ function readTime(cursor: MessageCursor): number {
 
 let lastAuthor: ByteString = "";
 
-/** Most commands have the author of the one before, and comparing is quicker than creating a string. */
+/** Reads the author. Reuses the previous string if it is equal, which is common and cheaper than allocating. */
 function readAuthor(cursor: MessageCursor): ByteString {
   const length = cursor.integer();
   const { bytes, at } = cursor;
@@ -142,14 +145,14 @@ function readAuthor(cursor: MessageCursor): ByteString {
 }
 
 /**
- * Ignores fields that it does not know. Throws RaftKvError "invalidArgument" if the bytes are not a command. Does not check
+ * Decodes a command, ignoring unknown fields. Throws RaftKvError "invalidArgument" if the bytes are not a command. Does not check
  * sizes: the leader has done so, and its limits may be higher than those of this server.
  */
 export function decodeCommand(bytes: Buffer): Command {
   return read(bytes, "strings");
 }
 
-/** As `decodeCommand`, for the state machine. The value of a put stays in `bytes` until `value` is read. */
+/** Decodes a command for the state machine. The value of a put is not copied out of `bytes` until `value` is read. */
 export function decodeForApplying(bytes: Buffer): Command {
   const command = checked.get(bytes);
   if (command === undefined) return read(bytes, "view");
@@ -159,10 +162,10 @@ export function decodeForApplying(bytes: Buffer): Command {
   return command;
 }
 
-/** Operations that were checked and are not applied yet. Checking one is decoding it. */
+/** Caches the operations that validation has decoded, so that applying them needs no second decode. */
 const checked = new WeakMap<Buffer, Command & { timeMs?: number | undefined }>();
 
-/** A put whose value stays in the message that has brought it. */
+/** A put whose value is a zero-copy view of the received message. */
 export class ViewedPut implements PutCommand {
   readonly kind = "put";
   readonly key: ByteString;
@@ -193,7 +196,7 @@ export class ViewedPut implements PutCommand {
   }
 }
 
-/** Returns the kind. Throws as `decodeCommand` does, but creates no strings for the key and the value of a put. */
+/** Validates a command and returns its kind. Throws like `decodeCommand`, but creates no strings for a put. */
 export function checkCommand(bytes: Buffer): Command["kind"] {
   const command = read(bytes, "nothing");
   if (command.kind === "operation" && bytes.length <= MAX_KEPT_BYTES && isSimple(command.operation))
@@ -221,7 +224,10 @@ function isSimple(operation: Operation): boolean {
   return isFlat && compare.length + success.length + failure.length <= MAX_KEPT_PARTS;
 }
 
-/** `wanted` is the form of the key and the value of a put. Puts and operations take one pass, because every member reads them twice. */
+/**
+ * Decodes a command. `wanted` selects how a put's key and value are returned. Puts and operations are decoded in a
+ * single pass, because they are the hot path: every member reads them twice.
+ */
 function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let key = "";
   let valueStart = 0;

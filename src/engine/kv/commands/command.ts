@@ -23,36 +23,36 @@ export type Command = CommandStamp &
     | StandbyCommand
   );
 
-/** What the revision of a command is stamped with. */
+/** The time and author that are recorded for the revision that a command creates. */
 export interface CommandStamp {
-  /** The leader's time of day. Absent or 0: the leader was of an earlier release, or has not got the command yet. */
+  /** The leader's wall-clock time. Absent or 0 until the leader accepts the command, or if it ran an earlier release. */
   readonly timeMs?: number | undefined;
-  /** See history/author.ts. The member that takes the call sets it. */
+  /** The client that sent the command (history/author.ts). Set by the member that receives the call. */
   readonly author?: ByteString | undefined;
 }
 
-/** Sets a key, in a few bytes of the log. */
+/** Sets one key. Its log encoding is more compact than that of an OperationCommand. */
 export interface PutCommand extends Write, WriteIds {
   readonly kind: "put";
-  /** The same as `value`, if that is quicker to get. */
+  /** A zero-copy view of `value`, if one is available. */
   readonly valueBytes?: ByteRange;
 }
 
-/** Sets many keys, or none of them. */
+/** Sets several keys atomically. */
 export interface PutManyCommand extends WriteIds {
   readonly kind: "putMany";
-  /** At least one. They take effect in this order, so that the last write to a key wins. */
+  /** One or more writes, applied in order, so the last write to a key wins. */
   readonly writes: readonly Write[];
 }
 
 /**
- * A write of the release that had no revisions (storage/legacy/). It sets its keys at revision 1, and is known not to be a
- * repeat. Nobody proposes one, so they come before all other commands.
+ * Writes migrated from the release without revisions (storage/legacy/). They set their keys at revision 1, and are
+ * already deduplicated. Only the migration creates this command, so it precedes all others in the log.
  */
 export interface BaseWritesCommand extends WriteIds {
   readonly kind: "baseWrites";
   readonly writes: readonly Write[];
-  /** What `request` is remembered with; "" without one. */
+  /** The hash of the writes, stored with `request` to detect retries. Empty if `request` is null. */
   readonly fingerprint: string;
 }
 
@@ -61,11 +61,14 @@ export interface Write {
   readonly value: ByteString;
 }
 
-/** What a client of etcd asks for. Its result is remembered for a retry. */
+/** A Put, DeleteRange or Txn of etcd's API. Its result is cached for retries. */
 export interface OperationCommand extends WriteIds {
   readonly kind: "operation";
   readonly operation: PutOperation | DeleteOperation | Transaction;
-  /** It is refused if its ranges can return more keys. Above 0. Absent: IMPLIED_MAX_RESULT_BYTES applies. */
+  /**
+   * The operation is refused if its ranges can return more keys than this (above 0). If absent,
+   * IMPLIED_MAX_RESULT_BYTES applies.
+   */
   readonly maxResultKeys?: number;
 }
 
@@ -81,26 +84,26 @@ export interface RevokeLeaseCommand extends WriteIds {
   readonly lease: LeaseId;
 }
 
-/** Saves or forgets how much time leases have left. Only leaders propose it, from cluster version 2 on. */
+/** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
 export interface LeaseTimesCommand extends WriteIds {
   readonly kind: "leaseTimes";
-  /** Those of leases that are gone, or were granted again, are skipped. */
+  /** A TTL is skipped if its lease has since been revoked or granted again. */
   readonly savedTtls: readonly SavedTtl[];
 }
 
-/** Forgets what only reads before the revision need. */
+/** Discards the history before a revision. */
 export interface CompactCommand extends WriteIds {
   readonly kind: "compact";
   readonly revision: Revision;
 }
 
-/** Changes users, roles, or whether they count. */
+/** Changes users or roles, or enables or disables authentication. */
 export interface AuthCommand extends WriteIds {
   readonly kind: "auth";
   readonly change: AuthChange;
 }
 
-/** Changes the attributes of a member, or an alarm. */
+/** Changes cluster metadata, such as a member's attributes or an alarm. */
 export interface ClusterInfoCommand extends WriteIds {
   readonly kind: "clusterInfo";
   readonly change: InfoChange;
@@ -122,9 +125,9 @@ export type CommandRefusal =
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface WriteIds {
-  /** null: the client gave the write no id. */
+  /** The client's id for the write, or null if it gave none. */
   readonly request: RequestId | null;
-  /** null: nothing sends the write again. */
+  /** The frontend's id for the write, or null if the write is never resent. */
   readonly routed: RoutedCall | null;
 }
 
@@ -141,8 +144,8 @@ export interface RoutedCall {
   /** Counts the calls of the frontend, from 1 on. */
   readonly routerCall: number;
   /**
-   * The lowest call of the frontend that had no answer when this one got its number, from 1 to `routerCall`. The
-   * frontend does not send lower ones again.
+   * The frontend's lowest unanswered call number when this call began, from 1 to `routerCall`. The frontend never
+   * resends lower calls.
    */
   readonly pending: number;
 }

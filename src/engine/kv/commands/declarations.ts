@@ -29,25 +29,28 @@ import {
 import { singleKey } from "../key-range.ts";
 import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 
-/** No field is optional, so that no command escapes a check by default. */
+/** Describes one kind of command. All fields are required, so that a new command cannot skip a check by omission. */
 interface Declaration<C extends CommandContent> {
   /** The value of the field `kind` in the log. 1 and 2 are entries without a command. */
   readonly number: number;
   /** "inline": command-codec.ts has hand-written code, because these commands are frequent. */
   readonly codec: C["kind"] extends "put" | "operation" ? "inline" : Codec<C>;
-  /** Returns the cluster version from which the command may be proposed (V1). */
+  /** Returns the cluster version from which the command may be proposed. */
   version(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
   needs(command: C, store: LeaseStore): Iterable<RequiredPermission>;
   /** Returns whether `needs` reads the keys of a lease. Then a member catches up before it checks the rights. */
   namesLease(command: C): boolean;
-  /** "store" is keys, their history or which leases exist: the alarm CORRUPT refuses that. "rights" is users and roles. */
+  /**
+   * What the command modifies. "store" is keys, history or leases, which the CORRUPT alarm blocks. "rights" is users
+   * and roles.
+   */
   readonly changes: "store" | "rights" | "metadata";
   /** Returns whether the command may add data. Then a full disk, the store's quota and the alarm NOSPACE refuse it. */
   needsSpace(command: C): boolean;
   /** Returns every key that the command may set. Quotas count these keys and values. */
   puts(command: C): readonly PossiblePut[];
-  /** Returns whether an archive without the command lacks something that a user has written. */
+  /** Returns whether the command carries user data, so that a backup archive is out of date without it. */
   isUserWrite(command: C): boolean;
   /** Returns the label in metrics, which is etcd's name where etcd has one. */
   label(command: C): string;
@@ -59,7 +62,7 @@ interface Codec<C> {
   decode(entry: Buffer, ids: WriteIds): C;
 }
 
-/** `value` null: the key keeps its value. */
+/** A put that a command may perform. If `value` is null, the key keeps its value. */
 type PossiblePut = Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">;
 
 /** The numbers of fields of LogEntry in raft.proto. command-codec.ts has those of puts, operations, ids and stamps. */
@@ -78,7 +81,7 @@ const OPERATION_LABELS = { put: "Put", delete: "DeleteRange", transaction: "Txn"
 const INFO_VERSIONS: Readonly<Record<InfoChange["kind"], number>> = {
   member: FIRST_VERSION,
   alarm: FIRST_VERSION,
-  // The leader asks all members before it proposes a version (V2).
+  // Raising the version is always allowed, because the leader first checks that all members support the new one.
   version: FIRST_VERSION,
   limit: LIMITS_VERSION,
   noLimit: LIMITS_VERSION,

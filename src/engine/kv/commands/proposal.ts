@@ -16,7 +16,7 @@ export interface Unsupported {
   readonly error: string;
 }
 
-/** Encodes a command, unless a member may be unable to apply it (V1). `routed` and `author` replace those of the command. */
+/** Encodes a command, unless a member may be unable to apply it. `routed` and `author` replace those of the command. */
 export function proposalOf(
   command: Command,
   clusterVersion: number,

@@ -32,7 +32,7 @@ export function parseRoutedCall({
   return { routerId, routerCall, pending };
 }
 
-/** As `parseRoutedCall`, for the ids in a request. They cannot name the session of a client, which needs its secret. */
+/** Parses the routing ids of a request. Rejects ids reserved for client sessions, because using a session needs its secret. */
 export function parseFrontendCall(fields: RoutedCallFields): RoutedCall | null {
   if (isClientSession(fields.routerId)) throw invalid("a routerId from 2^51 to 2^52 is reserved");
   return parseRoutedCall(fields);

@@ -1,7 +1,7 @@
 /**
  * An author is a short text. Commands have the first two forms, and stamps all four:
  *
- *   10.0.0.7                       the IP address of a client that is no user
+ *   10.0.0.7                       the IP address of an unauthenticated client
  *   10.0.0.7 alice                 the IP address and name of a user
  *   revoked 7587 10.0.0.7 alice    the client has revoked this lease
  *   expired 7587                   this lease has run out of time
@@ -17,7 +17,7 @@ const MAX_USER_BYTES = 256;
 
 const AUTHOR = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;
 
-/** `user` "": the client is no user. */
+/** Formats the author for a client. `user` is empty if the client is not authenticated. */
 export function authorOfClient(address: string, user: ByteString): ByteString {
   if (user === "") return address;
   return `${address} ${user.length > MAX_USER_BYTES ? `${user.slice(0, MAX_USER_BYTES)}...` : user}`;

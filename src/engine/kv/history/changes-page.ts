@@ -12,7 +12,7 @@ import { THRESHOLDS } from "../store/tuning.ts";
 
 /** What a reader may see. */
 export interface Sight {
-  /** null: every key. */
+  /** The key ranges that the reader may see, or null for all keys. */
   readonly ranges: readonly KeyRange[] | null;
   readonly hasAddresses: boolean;
 }
@@ -20,12 +20,12 @@ export interface Sight {
 export const FULL_SIGHT: Sight = { ranges: null, hasAddresses: true };
 
 const PAGE_CHANGES = 4096;
-/** What a change takes in a page besides its key, values and author. */
+/** The size overhead of a change in a page, excluding its key, values and author. */
 const CHANGE_BYTES = 100;
-/** A page takes so many steps at most, so that it is ready within a second. */
+/** A page ends after this many steps, so that it is ready within a second. */
 const MAX_STEPS = 200;
 
-/** The revisions of a page, and the changes that are left of them: `from` up to `end`, which is not included. */
+/** The revisions that a page covers (`first` to `last`), and their unread changes, [`from`, `end`). */
 interface Span {
   readonly first: Revision;
   readonly last: Revision;
@@ -33,7 +33,10 @@ interface Span {
   readonly end: ChangeNumber;
 }
 
-/** Throws RaftKvError "failedPrecondition" for revisions that cannot be read, "invalidArgument" for a cursor, and DamagedValue. */
+/**
+ * Returns one page of changes. Throws RaftKvError "failedPrecondition" for compacted or future revisions,
+ * "invalidArgument" for a bad cursor, and DamagedValue.
+ */
 export function* changesPage(
   store: StoreReader,
   query: ChangesQuery,
@@ -77,7 +80,7 @@ export function* changesPage(
   }
 }
 
-/** A cursor has the revision of the next change, its position in that revision, and the last revision of the query. */
+/** Returns the span that is left to read. A cursor is "next revision.position in that revision.last revision of the query". */
 function spanOf(store: StoreReader, query: ChangesQuery): Span {
   const { history, revision, compactedRevision } = store;
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;
@@ -85,7 +88,7 @@ function spanOf(store: StoreReader, query: ChangesQuery): Span {
     /^(\d{1,16})\.(\d{1,10})\.(\d{1,16})$/.exec(cursor)?.map(Number) ?? [];
   if (cursor !== "" && (at === 0 || at > end)) throw invalid("the cursor is not one of an earlier page");
   let [first, last] = [firstRevision, end || lastRevision || revision];
-  // A reader that has seen everything may ask for what follows.
+  // `first` may be one past the current revision, so that a reader that is up to date can poll for new changes.
   if (last > revision || first > revision + 1) {
     const what = `revision ${Math.max(first, last)} is in the future: the present one is ${revision}`;
     throw new RaftKvError("failedPrecondition", what);
@@ -105,7 +108,7 @@ function spanOf(store: StoreReader, query: ChangesQuery): Span {
     : { ...span, from: Math.max(from, next) };
 }
 
-/** Returns versions in the order of the page: at least the first `count` that are visible, and none after a visible one that it lacks. */
+/** Returns candidate versions in page order. They include at least the first `count` visible ones, with no gaps. */
 function* candidatesOf(
   store: StoreReader,
   query: ChangesQuery,
@@ -127,12 +130,12 @@ function* candidatesOf(
   const oldest = Math.max(2, compactedRevision, span.first);
   const base = key !== null && span.first <= 1 ? store.idAt(key, Math.max(1, compactedRevision)) : null;
   const baseRevision = base === null ? Infinity : store.numberOf(base, "modRevision");
-  // What is older than the pin can be freed between two steps, so each chain ends before it.
+  // Versions older than the pinned revision can be freed between two steps, so version chains are not followed past it.
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numberOf(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let looked = 0;
-  // The oldest changes are looked for in growing parts of the span, so that a page does not pass all later versions.
+  // An oldest-first search uses windows of growing width, so that a page does not walk all later versions.
   let width = newestFirst ? Infinity : 4 * count;
   for (let from = span.from; from < span.end && found.length < count; from += width, width *= 4) {
     const end = Math.min(span.end, from + width);
@@ -143,7 +146,7 @@ function* candidatesOf(
         if (change < from || (newestFirst && taken === count)) break;
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
-        // So many versions are dense in the history, and each page would pass them again.
+        // These keys change so often that scanning the history is cheaper than walking their chains for every page.
         if (++looked === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
           return scan(store, span, newestFirst);
         if (pace.spend(1 / 8)) yield;
@@ -160,7 +163,7 @@ function* scan({ history }: StoreReader, { from, end }: Span, isBackwards: boole
   for (let n = 0; n < end - from; n++) yield history.idOf(isBackwards ? end - 1 - n : from + n);
 }
 
-/** `compacted`: the pinned revision. */
+/** Builds the change record of a version. `compacted` is the pinned compaction revision. */
 function changeOf(
   store: StoreReader,
   id: VersionId,

@@ -1,19 +1,19 @@
-/** What can be asked about the past of a store, and the answers. The service History of raft.proto carries them. */
+/** Query and result types of the History service in raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 
 /** When a revision was committed, and by whom. */
 export interface Stamp {
-  /** Since the epoch. A later revision has an earlier time only if the clocks were set back. */
+  /** The commit time, since the Unix epoch. It decreases between revisions only if the clocks were set back. */
   readonly timeMs: number;
-  /** As text. "": the caller was no user, or a lease has expired. */
+  /** The user name. Empty for an unauthenticated caller or a lease expiry. */
   readonly user: string;
   /** The client's IP address. "": a lease has expired, or the reader may not see addresses. */
   readonly address: string;
   /** The lease whose end has deleted the keys; NO_LEASE for any other write. */
   readonly lease: LeaseId;
-  /** The lease ran out of time. Otherwise the caller has revoked it. */
+  /** True if the lease expired, false if the caller revoked it. */
   readonly isExpiry: boolean;
 }
 
@@ -28,17 +28,17 @@ export interface ChangesQuery {
   readonly withPrevious?: boolean;
   /** The most changes in a page. Default: as many as fit. */
   readonly limit?: number;
-  /** Of the page before, which had the same query. */
+  /** The cursor from the previous page of the same query. */
   readonly cursor?: string;
 }
 
 export interface PastVersion {
   readonly revision: Revision;
-  /** 0 for a deletion, as is `version`. */
+  /** `createRevision` and `version` are 0 for a deletion. */
   readonly createRevision: Revision;
   readonly version: number;
   readonly lease: LeaseId;
-  /** "" for a deletion, and without `withValues`. */
+  /** The value is empty for a deletion, or if the query did not set `withValues`. */
   readonly value: ByteString;
   readonly valueLength: number;
 }
@@ -46,9 +46,9 @@ export interface PastVersion {
 export interface Change extends PastVersion {
   readonly key: ByteString;
   readonly isDeletion: boolean;
-  /** null: unknown, because an earlier release or etcd has written the revision. */
+  /** The time and author, or null if etcd or an earlier release wrote the revision. */
   readonly stamp: Stamp | null;
-  /** With `withPrevious`: the key before this revision. null: it did not exist, unless `isPreviousCompacted`. */
+  /** The key's previous version, if `withPrevious` is set. Null if there was none, or if `isPreviousCompacted`. */
   readonly previous: PastVersion | null;
   readonly isPreviousCompacted: boolean;
 }
@@ -56,7 +56,7 @@ export interface Change extends PastVersion {
 export interface ChangesPage {
   /** Can be empty although more pages follow. */
   readonly changes: readonly Change[];
-  /** Continues the query, also at another member. "": this is the last page. */
+  /** The cursor for the next page, valid on any member. Empty on the last page. */
   readonly cursor: string;
   /** The present revision. */
   readonly revision: Revision;
@@ -79,9 +79,9 @@ export type MomentQuery = { readonly timeMs: number } | { readonly revision: Rev
 export interface Moment {
   readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";
   readonly revision: Revision;
-  /** Of `revision`. 0: unknown. */
+  /** The commit time of `revision`, or 0 if it is unknown. */
   readonly timeMs: number;
   readonly lastCandidate?: Revision;
-  /** If a cluster was asked for a time: its time of day. Release 0.3 leaves it out. */
+  /** The server's wall-clock time, set for queries by time. Release 0.3 omits it. */
   readonly clockMs?: number;
 }

@@ -6,7 +6,10 @@ import type { StoreReader } from "../store/store-reader.ts";
 import type { Moment, MomentQuery } from "./history-types.ts";
 import { isImpossible, TimeSearch } from "./time-search.ts";
 
-/** A time after `nowMs` is in the future, unless the store has reached it. Throws DamagedValue. */
+/**
+ * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
+ * the store's latest timestamp. Throws DamagedValue.
+ */
 export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number): Steps<Moment> {
   const { revision: present, compactedRevision: compacted, stamps } = store;
   const pace = store.newPace();
@@ -33,7 +36,7 @@ export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number)
         : answer("found", query.revision);
     }
     if (query.timeMs > Math.max(nowMs, stamps.timeMs)) return yield* answer("future", present);
-    // Every known time before `low` is at or before the one asked, and every one from `high` on is later.
+    // Binary search invariant: revisions before `low` are not later than the query time, and those from `high` on are.
     const oldest = Math.max(1, compacted);
     let [low, high] = [oldest, present + 1];
     const [stepped, fromMs] = stamps.stepBack ?? [0, 0];

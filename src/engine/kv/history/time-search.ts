@@ -1,8 +1,13 @@
 /**
- * Finds a time among revisions or entries whose clocks may have jumped (H7). Their times are divided into runs, which ascend without a
- * pause. A step back between two runs proves that a clock was wrong: ahead before the step, or behind after it. The opposite jump looks
- * like a pause of at least that length. So the runs between a step and the nearest such pause are doubted, and say nothing about a time.
- * That pause may also be idleness. So the runs up to the farthest such pause are doubted if the error would change the answer.
+ * Finds the revision or log entry at a given time, even if clocks have jumped (rule H7).
+ *
+ * Timestamps are split into runs that ascend without a long gap. A backward step between two runs proves that a clock
+ * was wrong: ahead before the step, or behind after it. The matching forward jump looks like a gap of at least the same
+ * length. The runs between the step and the nearest such gap are suspect, and are ignored. A gap can also be idle time,
+ * so the runs up to the farthest such gap are suspect too if the clock error would change the answer.
+ *
+ * Example: three runs cover 10:00-10:05, 11:05-11:10 and 10:10-10:20. The one-hour step back matches the one-hour gap,
+ * so the middle run is suspect. A search for 10:07 returns all positions of that run as candidates.
  */
 
 /** Clocks that differ by no more than this count as equal. The stamps of cluster version 4 depend on it, so it must not change. */
@@ -11,16 +16,19 @@ export const CLOCK_TOLERANCE_MS = 10_000;
 /** The start of 2001. A machine that has lost its time begins in 1970 or 2000. */
 const FIRST_REAL_MS = 978_307_200_000;
 
-/** The opposite jump is sought within so many lengths of a step, so that a step of seconds does not put weeks in doubt. */
+/**
+ * The matching forward jump is searched within this multiple of a backward step, so that a step of seconds does not
+ * make weeks suspect.
+ */
 const REACH = 100;
 
-/** A pause of 30 days is the opposite of any step, because a clock may have gone wrong in several jumps. */
+/** A gap of 30 days matches a backward step of any size, because a clock may have gone wrong in several jumps. */
 const LONG_PAUSE_MS = 30 * 86_400_000;
 
-/** Without a single opposite jump, pauses of at least this share of the step are added up. */
+/** If no single gap matches a backward step, gaps of at least this fraction of the step are added up. */
 const STAGE_SHARE = 1 / 8;
 
-/** The error of a clock is taken for up to so many lengths of its step, because the pause between two writes hides a part of it. */
+/** A clock's error may be up to this multiple of the observed step, because the time between two writes hides part of it. */
 const ERROR_LENGTHS = 2;
 
 interface Times {
@@ -40,12 +48,12 @@ export interface Candidates {
   readonly isCertain: boolean;
 }
 
-/** Returns the time of a log after an entry. A small step back is smoothed over, and a large one is followed (H2). */
+/** Returns the log's timestamp after an entry. It ignores a small backward step of the clock, and follows a large one. */
 export function timeAfter(beforeMs: number, entryMs: number): number {
   return entryMs > beforeMs || entryMs < beforeMs - CLOCK_TOLERANCE_MS ? entryMs : beforeMs;
 }
 
-/** Returns whether no right clock can have shown a time up to `nowMs`, which is Infinity if it is unknown. */
+/** Returns whether a timestamp must be from a wrong clock: in the future, or before 2001. `nowMs` is Infinity if unknown. */
 export function isImpossible(timeMs: number, nowMs: number): boolean {
   if (timeMs > nowMs + CLOCK_TOLERANCE_MS) return true;
   return timeMs > 0 && timeMs < FIRST_REAL_MS && nowMs >= FIRST_REAL_MS && nowMs < Infinity;
@@ -60,7 +68,7 @@ export class TimeSearch {
     this.#soughtMs = soughtMs;
   }
 
-  /** Positions must ascend. `timeMs` 0: unknown. */
+  /** Adds the timestamp of a revision or log index, or 0 if it has none. Positions must ascend. */
   add(position: number, timeMs: number): void {
     this.#last = position;
     if (timeMs === 0) return;
@@ -85,7 +93,7 @@ export class TimeSearch {
 }
 
 function doubtedRuns(stamped: readonly Times[], soughtMs: number, nowMs: number): readonly boolean[] {
-  // The present shows a correction that no write has followed yet.
+  // Append the current time as a last run, to detect a clock correction since the last write.
   const endMs = timeAfter(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
   const doubted = runs.map(({ firstMs }) => isImpossible(firstMs, nowMs));
@@ -112,11 +120,11 @@ function doubtedRuns(stamped: readonly Times[], soughtMs: number, nowMs: number)
       let [at, farthest] = [step + direction, step];
       for (; Math.abs(far(at) - near(step)) <= REACH * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
-        // The pauses beyond a similar step belong to that step.
+        // Stop at another backward step of similar size: the gaps beyond it match that step.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - CLOCK_TOLERANCE_MS && !isImpossible(near(at), nowMs)) farthest = at;
       }
-      // Without an opposite jump, the clocks have drifted, or were ahead from the start.
+      // With no matching forward jump, the clocks have drifted, or were ahead from the start.
       if (direction < 0 && !isExplained && near(step) - soughtMs <= REACH * backMs) farthest = at;
       const shiftedMs = soughtMs - direction * ERROR_LENGTHS * backMs;
       for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)

@@ -12,22 +12,22 @@ import type { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { isLive, NO_LEASE, type KeyVersion, type LiveVersion, type Revision } from "../key-version.ts";
 
-/** The kinds. */
+/** The values of the `kind` field. */
 const MISSING = 0;
 const VALUE = 1;
 const SAME_VALUE = 2;
 /** Added to the kind if the key had a lease. */
 const LEASE = 4;
 
-/** A shorter value is written again although it stays the same: looking for it would take longer than it is worth. */
+/** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
 const MIN_SHARED = 64;
-/** Every 32nd version of a key has its value in any case, so that no search for one takes more steps. */
+/** Every 32nd version of a key stores its value even if unchanged, which bounds the search for a shared value. */
 const MAX_SAME = 32;
 
 export interface ChangeRecord {
   readonly revision: Revision;
   readonly key: ByteString;
-  /** null: the key was missing. The value null: it is that of the key after the change. */
+  /** The key's previous version, or null if there was none. A null `value` means that the change kept the value. */
   readonly former: Pick<KeyVersion, "value" | "createRevision" | "modRevision" | "version" | "lease"> | null;
 }
 
@@ -49,8 +49,8 @@ type Former = Pick<
 >;
 
 /**
- * Release 0.1 refuses a key that is created after a deletion without a former version. A compaction has freed that of a deletion in
- * its revision, so the reader drops this again.
+ * Returns a placeholder for the version before a deletion, when compaction has freed the real one. Without it, release
+ * 0.1 rejects a later re-creation of the key. The snapshot reader drops the placeholder.
  */
 function standInBefore(revision: Revision): Former {
   return {
@@ -63,7 +63,7 @@ function standInBefore(revision: Revision): Former {
   };
 }
 
-/** Returns the kind. The last field is written first. */
+/** Writes the previous version, and returns its `kind`. The writer works backwards, so the last field comes first. */
 function writeFormer(former: Former, change: KeyVersion): number {
   const { createRevision, modRevision, version, lease, value } = former;
   const revision = change.modRevision;

@@ -36,7 +36,7 @@ export function* format4Sections(store: FrozenStore): Generator<string, void, un
 }
 
 interface Version extends VersionNumbers {
-  /** "" in a deletion. */
+  /** The value is empty for a deletion. */
   readonly value: ByteString;
 }
 
@@ -48,7 +48,7 @@ export class Format4Keys {
   readonly #changes: ChangeRecord[] = [];
   /** The keys whose last change has created them. */
   readonly #created = new Set<ByteString>();
-  /** Of the last change. Each revision has one, after the compacted one. */
+  /** The revision of the last change read. Every revision after the compacted one must have a change. */
   #changedAt: Revision;
 
   constructor(revision: Revision, compactedRevision: Revision) {
@@ -123,7 +123,7 @@ export class Format4Keys {
 
 const DELETED = { value: "", createRevision: 0, version: 0, lease: NO_LEASE };
 
-/** Returns null if it is none. */
+/** Parses a lease id. Returns null if it is malformed. */
 function leaseOf(value: unknown): LeaseId | null {
   if (value === 0) return NO_LEASE;
   return isId(value) ? BigInt(value) : null;

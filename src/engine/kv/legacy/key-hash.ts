@@ -1,4 +1,4 @@
-/** The number of HashKV before cluster version 3, which members of earlier releases answer, too. */
+/** Computes HashKV below cluster version 3, where the hash must match that of earlier releases. */
 import { crc32 } from "node:zlib";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";

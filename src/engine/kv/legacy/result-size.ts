@@ -1,4 +1,4 @@
-/** How release 0.1 limits the result of a transaction. Entries that carry no limit of their own keep this meaning (D1). */
+/** Release 0.1's limit on the size of a transaction's result. It still applies to entries that carry no limit (rule D1). */
 import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
@@ -23,7 +23,7 @@ export function exceedsImpliedLimit(
   return false;
 }
 
-/** `puts` are those of the same transaction, sorted by key: the range may return their values, too. */
+/** Returns an upper bound on a range's result size. It includes `puts`, the same transaction's puts sorted by key. */
 function sizeOfRange(
   store: StoreReader,
   puts: readonly PutOperation[],
@@ -35,11 +35,11 @@ function sizeOfRange(
     .slice(rankOf(range.start), range.end === null ? Infinity : rankOf(range.end))
     .map(({ key, value }) => extraBytes(key, value?.length ?? 0));
   for (const version of store.versionsAt(range, revision > 0 ? revision : Infinity)) {
-    // Servers free deleted keys at different times, and must come to the same result.
+    // Deleted keys do not count, because servers free them at different times but must compute the same size.
     if (version !== null) sizes.push(extraBytes(version.key, version.valueLength));
     if (sizes.length * KEY_BYTES > IMPLIED_MAX_RESULT_BYTES) return Infinity;
   }
-  // The order and the bounds of a range can select its largest keys.
+  // Assume the worst case: sorting and filters may select the largest keys.
   const returned = limit > 0 ? sizes.toSorted((a, b) => b - a).slice(0, limit) : sizes;
   return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
 }

@@ -2,7 +2,7 @@ import { SequenceMap } from "../../../base/sequence-map.ts";
 
 /** A map whose keys are the ids of routed calls. */
 export class CallMap<V> {
-  /** No map is empty. */
+  /** The calls of each router. An inner map is removed when it becomes empty. */
   readonly #byRouter = new Map<number, SequenceMap<V>>();
 
   get(routerId: number, routerCall: number): V | undefined {
@@ -26,7 +26,7 @@ export class CallMap<V> {
     if (calls?.size === 0) this.#byRouter.delete(routerId);
   }
 
-  /** The map may change meanwhile. */
+  /** Returns a copy of the values, so the caller may modify the map while iterating. */
   values(): readonly V[] {
     return [...this.#byRouter.values()].flatMap((calls) => calls.values());
   }

@@ -1,4 +1,4 @@
-/** The place of a value in a FifoList. */
+/** A node of a FifoList. */
 export interface Link<V> {
   value: V;
   older: Link<V> | null;
@@ -6,8 +6,8 @@ export interface Link<V> {
 }
 
 /**
- * Values in the order in which they were added. The order of a Map would be expensive: finding its first key walks over deleted
- * ones, which costs microseconds for every dropped value.
+ * A doubly linked list in insertion order. A Map is too slow as a queue: finding its first key walks over deleted
+ * entries, which costs microseconds per eviction.
  */
 export class FifoList<V> {
   #oldest: Link<V> | null = null;
@@ -47,7 +47,8 @@ export class FifoList<V> {
     else link.older.newer = link.newer;
     if (link.newer === null) this.#newest = link.older;
     else link.newer.older = link.older;
-    // A removed link in the old generation would keep all later ones until the next full collection.
+    // Clear the pointers: a removed node in the GC's old generation would keep all later nodes alive until a full
+    // collection.
     link.older = null;
     link.newer = null;
     this.#size -= 1;

@@ -27,7 +27,7 @@ export class FifoMap<V, K extends string | number = string> {
     return this.#links.get(name)?.value[1];
   }
 
-  /** Returns the value that was dropped; null if none was. */
+  /** Sets a value and makes it the newest. Returns the evicted value, or null. */
   set(name: K, value: V): V | null {
     const former = this.#links.get(name);
     if (former !== undefined) {

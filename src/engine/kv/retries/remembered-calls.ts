@@ -4,25 +4,25 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
 
-/** The first answer to an operation. */
+/** The original response to an operation, cached for retries. */
 export interface Answer {
-  /** Of the store, after the operation. */
+  /** The store's revision after the operation. */
   readonly revision: Revision;
   /** The response without its header: see result-codec.ts. */
   readonly response: ByteString;
 }
 
-/** A call that was new. */
+/** The record of an applied call, kept to recognize its retries. */
 export interface RememberedCall {
   readonly routerId: number;
   readonly routerCall: number;
   /** The call's log index. */
   readonly index: number;
-  /** What a repetition is told, or why the call was refused. null: a repetition learns only that the call was applied. */
+  /** The response or refusal to return to a retry. If null, a retry learns only that the call was applied. */
   readonly answer: Answer | CommandRefusal | null;
 }
 
-/** The calls that Sessions remembers, in the order of the log. Every routed write passes through here, so it builds no names. */
+/** The applied calls, in log order. They are indexed by number, to avoid building a string key for every write. */
 export class RememberedCalls {
   readonly #links = new CallMap<Link<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
@@ -43,12 +43,12 @@ export class RememberedCalls {
     return this.#links.get(routerId, routerCall)?.value;
   }
 
-  /** Returns 0 if no call of the router is remembered. */
+  /** Returns the router's highest remembered call number, or 0 if there is none. */
   highestOf(routerId: number): number {
     return this.#links.last(routerId)?.value.routerCall ?? 0;
   }
 
-  /** Adds a call that is not remembered. */
+  /** Adds a call, which must not be present yet. */
   add(call: RememberedCall): void {
     this.#links.set(call.routerId, call.routerCall, this.#list.add(call));
   }
@@ -60,7 +60,7 @@ export class RememberedCalls {
     this.#list.remove(link);
   }
 
-  /** Returns the present calls, oldest first, which can be read later. */
+  /** Returns a point-in-time copy of the calls, oldest first. */
   freeze(): Iterable<readonly [name: string, call: RememberedCall]> {
     const calls = this.#list.values();
     return { [Symbol.iterator]: () => calls.values().map((call) => [nameOf(call), call] as const) };

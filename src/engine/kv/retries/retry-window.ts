@@ -19,7 +19,7 @@
  *   [1/1 B] then [1/1 A, 7/4]  | B is new; 7/4 was remembered when it was a repeat  | applied, repeated
  *
  * The last `capacity` pairs are remembered, in the order of the writes that took effect. A repeat does not count.
- * This follows from the log alone, so it is the same on every server (C3), as long as all have the same capacity.
+ * This follows from the log alone, so it is the same on every server (rule C3), as long as all have the same capacity.
  */
 import { hash } from "node:crypto";
 import { textOf } from "../../../base/byte-string.ts";
@@ -27,7 +27,7 @@ import { writesOf, type Command, type RequestId } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
 import { Sessions, type FrozenSessions } from "./sessions.ts";
 
-/** The last write that took effect under a pair. */
+/** The last write that took effect under a (clientId, requestId) pair. */
 export interface RememberedRequest {
   /** The SHA-256 of its keys and values. */
   readonly fingerprint: string;
@@ -36,7 +36,7 @@ export interface RememberedRequest {
 }
 
 export class RetryWindow {
-  /** By "clientId/requestId". */
+  /** The last write of each request, keyed by "clientId/requestId". */
   readonly #requests: FifoMap<RememberedRequest>;
   readonly sessions: Sessions;
 
@@ -50,7 +50,7 @@ export class RetryWindow {
     return this.#requests.capacity;
   }
 
-  /** Returns whether the last write under the request id of this one was the same. If not, remembers this one. */
+  /** Returns whether the write equals the last one with its request id. If not, records it as the last. */
   repeatsRequest(index: number, write: Command): boolean {
     const { request } = write;
     if (request === null) return false;
@@ -78,7 +78,7 @@ export class RetryWindow {
     return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
 
-  /** Returns the present content, which can be read later. */
+  /** Returns a point-in-time copy for a snapshot. */
   freeze(): FrozenRetries {
     return { requests: this.#requests.entries(), ...this.sessions.freeze() };
   }
@@ -94,7 +94,7 @@ export interface FrozenRetries extends FrozenSessions {
   readonly requests: Iterable<readonly [name: string, last: RememberedRequest]>;
 }
 
-/** Begins a fingerprint of text instead of bytes. Those in old snapshots cannot be computed again: the writes are gone. */
+/** The prefix of legacy fingerprints, which hash text instead of bytes. They cannot be converted, because the writes are gone. */
 export const TEXT_MARK = "text:";
 
 const FINGERPRINT = new RegExp(`^(${TEXT_MARK})?[A-Za-z0-9_-]{43}$`);
@@ -103,7 +103,7 @@ export function isFingerprint(value: unknown): value is string {
   return typeof value === "string" && FINGERPRINT.test(value);
 }
 
-/** `content`: as `contentOf`, but of text. */
+/** Returns a legacy fingerprint. `content` has the shape that `contentOf` returns, with keys and values decoded as text. */
 export function textFingerprint(content: unknown): string {
   return TEXT_MARK + hash("sha256", JSON.stringify(content), "base64url");
 }
@@ -121,7 +121,7 @@ function fingerprintOf(write: Command): string {
   return hash("sha256", JSON.stringify(contentOf(write)), "base64url");
 }
 
-/** A put of one key and a batch of one key are different writes. Other commands carry no request id. */
+/** Returns the data to fingerprint. A put and a batch of one key differ. Other commands carry no request id. */
 function contentOf(write: Command): unknown {
   return write.kind === "put"
     ? [write.key, write.value]

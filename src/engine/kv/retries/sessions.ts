@@ -1,7 +1,8 @@
 /**
- * Recognises calls that a frontend sends again, so that each takes effect once (C1, dissertation §6.3).
+ * Recognises calls that a frontend sends again, so that each takes effect once (rule C1, dissertation §6.3).
  *
- * Members forward writes with the same kind of ids, and count as frontends here. A frontend numbers its calls from 1 on. Each call also carries `pending`: the lowest number that had no answer when
+ * Members forward writes with the same kind of ids, and count as frontends here. A frontend numbers its calls from 1
+ * on. Each call also carries `pending`: the lowest number that had no answer when
  * this call got its number. Calls below it are never sent again, so only the others have to be remembered:
  *
  *   call, pending | why                                          | result   | remembered
@@ -14,13 +15,13 @@
  *
  * Memory is bounded. All frontends together have `capacity` remembered calls. When one is dropped that is still
  * pending, the frontend's session records its number as `forgotten`. A call up to that number which is not remembered
- * may have taken effect before: it is "expired", and its client learns that the outcome is unknown (C2).
+ * may have taken effect before: it is "expired", and its client learns that the outcome is unknown.
  *
  * The sessions of the last SESSION_CAPACITY frontends are kept. Without its session, a frontend's calls are still
  * recognised while they are remembered. Clients have sessions, too. They can be many, so they lose theirs first (`makeRoom`), and a
  * member asks `mayHaveForgotten` before it proposes a write that a client repeats.
  *
- * All this follows from the log alone, so it is the same on every server (C3).
+ * All this follows from the log alone, so it is the same on every server.
  */
 import type { RoutedCall } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
@@ -30,17 +31,17 @@ import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 export interface Session {
   /** The frontend sends no call below this number again. */
   readonly pending: number;
-  /** The highest number that was dropped while it was pending; 0: none. */
+  /** The highest call number that was evicted while still pending, or 0. */
   readonly forgotten: number;
 }
 
-/** Whether a call takes effect ("new"). For the others, see CommandResult. */
+/** The result of duplicate detection. Only a "new" call takes effect. `CommandResult` explains the other two. */
 export type Admission = "new" | "repeated" | "expired";
 
 export class Sessions {
   readonly #capacity: number;
   readonly #calls = new RememberedCalls();
-  /** By routerId. */
+  /** Sessions keyed by router id, least recently used first. */
   readonly #sessions = new FifoMap<Session, number>(SESSION_CAPACITY);
 
   /** `capacity`: how many calls are remembered, at least 1. */
@@ -48,11 +49,11 @@ export class Sessions {
     this.#capacity = capacity;
   }
 
-  /** Decides on a call. If it is new, `remember` must follow. `knowsClients`: from CLIENT_SESSIONS_VERSION on. */
+  /** Classifies a call. The caller must `remember` a new one. `knowsClients` is true from CLIENT_SESSIONS_VERSION on. */
   admission({ routerId, routerCall }: RoutedCall, knowsClients: boolean = false): Admission {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
-    // A later call may have released this one, before the session was dropped.
+    // Without the session, a call below the highest remembered one may have been applied and then evicted.
     if (session === undefined && knowsClients && isClientSession(routerId))
       return routerCall < this.#calls.highestOf(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
@@ -71,14 +72,17 @@ export class Sessions {
     return true;
   }
 
-  /** If the call needs a session and none is free, drops that of a client from the older half. Otherwise the oldest one goes. */
+  /**
+   * Frees a session slot if the call needs one, by evicting a client session from the older half. If there is none,
+   * `remember` evicts the oldest session.
+   */
   makeRoom({ routerId }: RoutedCall): void {
     if (this.#sessions.size < SESSION_CAPACITY || this.#sessions.has(routerId)) return;
     for (const [id] of this.#sessions.oldestFirst().take(SESSION_CAPACITY / 2))
       if (isClientSession(id)) return this.#sessions.delete(id);
   }
 
-  /** Remembers the new call at log index `index`, whatever came of it. */
+  /** Records the new call at log index `index`, whether it was applied or refused. */
   remember(
     index: number,
     { routerId, routerCall, pending }: RoutedCall,
@@ -110,7 +114,7 @@ export class Sessions {
     this.#sessions.set(routerId, { pending: session.pending, forgotten: routerCall });
   }
 
-  /** Returns the present content, which can be read later. */
+  /** Returns a point-in-time copy for a snapshot. */
   freeze(): FrozenSessions {
     const sessions = this.#sessions.entries().map(([routerId, session]) => [`${routerId}`, session] as const);
     return { calls: this.#calls.freeze(), sessions };

@@ -4,10 +4,10 @@ import type { KeyRange } from "../key-range.ts";
 import { BYTES_PER_KEY, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 
-/** `bytes` is 0 for a deleted key. */
+/** Receives the sizes of one key. `bytes` is 0 for a deleted key. */
 export type FoundSize = (key: ByteString, bytes: number, historyBytes: number) => void;
 
-/** How many versions are visited between two looks at the clock. */
+/** How many versions are visited between two checks of the step's time budget. */
 const BATCH_VERSIONS = 256;
 
 /**

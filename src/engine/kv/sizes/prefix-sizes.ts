@@ -32,7 +32,7 @@ class Group extends Sum {
   }
 }
 
-/** `readable`: the ranges that the caller may read, in any order; null: all. */
+/** Returns the sizes of a prefix's children. Counts only the `readable` ranges (in any order), or all keys if that is null. */
 export function* prefixSizes(
   store: StoreReader,
   query: SizesQuery,
@@ -63,7 +63,7 @@ export function* prefixSizes(
   return { revision, total, children, others, otherChildren, partial: readable !== null };
 }
 
-/** Keeps the best children, and the sum of the others. They must be offered in the order of their names. */
+/** Keeps the top-ranked children, and sums up the rest. Children must be offered in name order. */
 class Ranking {
   readonly others: Sum = new Sum();
   otherChildren = 0;

@@ -1,4 +1,4 @@
-/** The question and the answer of `raftkv du` and of the dashboard's tree. */
+/** Query and result types for `raftkv du` and the dashboard's key tree. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
@@ -8,9 +8,9 @@ export const MAX_CHILDREN = 1000;
 
 export interface Size {
   readonly keys: number;
-  /** Of the present keys and their values. */
+  /** The size of the live keys and their values. */
   readonly bytes: number;
-  /** Of the keys and values of earlier versions and of deletions, back to the last compaction. */
+  /** The size of older versions and deletions since the last compaction, including their keys. */
   readonly historyBytes: number;
 }
 
@@ -18,7 +18,7 @@ export interface SizesQuery {
   readonly prefix: ByteString;
   /** Only keys of this range count. */
   readonly range: KeyRange;
-  /** Only keys that contain this count. */
+  /** Only keys that contain this substring count. */
   readonly containing: ByteString;
   /** A child ends with the first separator that does not directly follow the prefix. So "/a/b" is in the child "/a/" of "". */
   readonly separator: ByteString;
@@ -34,7 +34,10 @@ export interface Child<Bytes = ByteString> {
   /** A whole key, or a prefix that ends with the separator. */
   readonly name: Bytes;
   readonly isPrefix: boolean;
-  /** The only present key, or else the longest prefix of all present keys that ends with the separator. Without any, `name`. */
+  /**
+   * The longest common prefix of the live keys that ends with the separator. With one live key it is that key, with
+   * none `name`.
+   */
   readonly stem: Bytes;
   readonly size: Size;
 }

@@ -1,4 +1,4 @@
-/** What the steps of a standby carry: a list of protobuf fields. Field 1 is a version, as etcd's KeyValue. Field 2 is a lease. */
+/** Encodes the payload of a standby step as repeated protobuf fields: 1 is a key version (etcd's KeyValue), 2 is a lease. */
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
@@ -20,11 +20,11 @@ export interface VersionItem extends VersionNumbers {
 
 export interface LeaseItem {
   readonly id: LeaseId;
-  /** 0: it has ended. */
+  /** The TTL, or 0 if the lease has expired or been revoked. */
   readonly ttlSeconds: number;
 }
 
-/** A deletion has only its key and its revision. */
+/** Wraps an encoded KeyValue as an item. For a deletion, it has only the key and the revision. */
 export function versionItem(keyValue: Uint8Array): Buffer {
   return encodeMessage([[VERSION, keyValue]]);
 }
@@ -37,7 +37,7 @@ export function leaseItem({ id, ttlSeconds }: LeaseItem): Buffer {
   return encodeMessage([[LEASE, lease]]);
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Yields the decoded items. Throws RaftKvError "invalidArgument" if one is malformed. */
 export function* itemsIn(bytes: Buffer): Generator<VersionItem | LeaseItem, void, void> {
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {

@@ -7,7 +7,7 @@ import type { KeyRef } from "../store/key-table.ts";
 import { StoredVersion, type Tables } from "../store/stored-version.ts";
 import { CHECKSUM, type VersionId } from "../store/version-table.ts";
 
-/** The field `version` of the first part. That of a block of stamps is 1. */
+/** Staged parts are numbered in the record's `version` field, starting here. Version 1 marks a block of stamps. */
 const FIRST_VERSION = 2;
 
 export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
@@ -16,9 +16,9 @@ export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "vers
 
 export class StagedParts {
   readonly #tables: Tables;
-  /** By the number of the part, from 0 on. */
+  /** The record of each part, keyed by part number from 0. */
   readonly #ids = new Map<number, VersionId>();
-  /** The empty key of the records; 0 before the first. */
+  /** The empty key that all these records share, or 0 until it is allocated. */
   #key: KeyRef = 0;
 
   constructor(tables: Tables) {
@@ -35,7 +35,7 @@ export class StagedParts {
     return bytes;
   }
 
-  /** The bytes must never change. */
+  /** Stages the next part. `bytes` is not copied, so the caller must not modify it. */
   add(bytes: Buffer): void {
     this.#tables.segments.append(this.#newRow(this.count), { bytes, start: 0, length: bytes.length }, true);
   }
@@ -63,7 +63,7 @@ export class StagedParts {
     this.#ids.clear();
   }
 
-  /** Adds the row of a record that exists, which the caller must locate. Returns null if the part has one already. */
+  /** Allocates the row for a part loaded from a segment. The caller sets its location. Returns null for a duplicate. */
   restoreRecord(version: number): VersionId | null {
     return this.#ids.has(version - FIRST_VERSION) ? null : this.#newRow(version - FIRST_VERSION);
   }

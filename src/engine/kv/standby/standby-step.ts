@@ -13,44 +13,47 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import type { Revision } from "../key-version.ts";
 
-/** What ClusterInfo has of a cluster that is or was a standby. */
+/** The replicated state of a cluster that is or was a standby. */
 export interface Standby {
-  /** A random number for each claim. */
+  /** The id of the agent that owns the standby, chosen at random for each claim. */
   readonly agent: number;
-  /** That of the agent's last step. */
+  /** The sequence number of the agent's last step. */
   readonly sequence: number;
   /** How often the store was replaced. Revisions of different loads may belong to different histories. */
   readonly loads: number;
-  /** The entry of the last load, or else of the first claim. */
+  /** The log index of the last load, or of the first claim if there was no load. */
   readonly loadIndex: number;
   readonly isOpen: boolean;
-  /** The message StandbyNotes of raft.proto, in base64. The engine only keeps it. */
+  /** The agent's stored progress: a StandbyNotes message (raft.proto) in base64, opaque to the engine. */
   readonly notes: string;
 }
 
-/** In the order of their numbers in the log. */
+/** The log encodes an action as its index in this list. */
 const ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
 
 export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes"> {
   readonly action: (typeof ACTIONS)[number];
-  /** Of a claim; 0: the cluster is no standby yet. */
+  /** The agent that a "claim" replaces, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
   /** How many staged parts come before `items`: all, or 0. */
   readonly parts: number;
-  /** See items.ts. */
+  /** The encoded key versions and leases (items.ts). */
   readonly items: Buffer;
-  /** Replaces users and roles (users.ts); "": they stay. */
+  /** The new users and roles (users.ts), or empty to keep the current ones. */
   readonly users: ByteString;
   /** The revision after "load" and "open". */
   readonly revision: Revision;
-  /** Of "load". */
+  /** The compacted revision after a "load". */
   readonly compactedRevision: Revision;
 }
 
-/** "superseded": another agent has claimed the standby, or it is open. "misfit": the step does not continue the store. */
+/**
+ * Why a step was refused. "superseded": another agent has claimed the standby, or it was promoted. "misfit": the step's
+ * data does not follow from the store's current state.
+ */
 export type StepRefusal = "notEmpty" | "superseded" | "misfit";
 
-/** It changes nothing but the notes. */
+/** A step without data, which only updates the standby's notes (its stored progress). */
 export const EMPTY_STEP: StandbyStep = {
   action: "apply",
   agent: 0,

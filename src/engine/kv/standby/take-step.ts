@@ -1,4 +1,4 @@
-/** Applies a step of a standby. A step that is refused changes nothing, and one that is repeated takes effect once (Y1). */
+/** Applies a step of a standby. A step that is refused changes nothing, and one that is repeated takes effect once (rule Y1). */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { AuthState } from "../auth/auth-state.ts";
@@ -22,7 +22,7 @@ interface Stepped {
 
 interface StepContext extends Omit<Stepped, "standby"> {
   readonly standby: Standby | null;
-  /** Of the step's entry. */
+  /** The log index of the step. */
   readonly index: number;
   /** Whether new revisions get the time of the entry. */
   readonly isStamped: boolean;
@@ -33,7 +33,7 @@ interface StepContext extends Omit<Stepped, "standby"> {
 export function* takeStep(context: StepContext, step: StandbyStep): Steps<Stepped | StepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
-  // The former agent may have changed the notes since the new one has read them.
+  // A claim keeps the stored progress, because the previous agent may have updated it after the new agent read it.
   const notes = action === "claim" ? (standby?.notes ?? "") : step.notes;
   if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
   const refusal = refusalOf(context, step);
@@ -53,7 +53,7 @@ export function* takeStep(context: StepContext, step: StandbyStep): Steps<Steppe
 function refusalOf({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
   if (standby === null) {
     if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
-    // Root may exist, because some clusters admit no agent without it.
+    // The root user and role do not count as data, because the agent may need them to authenticate.
     const hasUsers = [...auth.users.keys(), ...auth.roles.keys()].some((name) => name !== ROOT);
     return store.revision > 1 || store.size > 0 || store.leases.size > 0 || hasUsers ? "notEmpty" : null;
   }
@@ -65,7 +65,7 @@ function refusalOf({ store, auth, standby }: StepContext, step: StandbyStep): St
   return step.parts === 0 || step.parts === store.staged.count ? null : "misfit";
 }
 
-/** Returns null if the step does not fit. */
+/** Applies a step's data, and returns the resulting store. Returns null if the data is inconsistent with the store. */
 function* changedStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
@@ -89,7 +89,7 @@ function* changedStore(context: StepContext, step: StandbyStep): Steps<RevisionS
   return store;
 }
 
-/** Returns false as soon as `visit` does, or an item is malformed. */
+/** Visits the staged items and then the step's own. Returns false as soon as `visit` does, or an item is malformed. */
 export function* everyItem(
   store: Pick<StoreReader, "staged" | "newPace">,
   { parts, items }: StandbyStep,
@@ -112,7 +112,7 @@ export function* everyItem(
   return true;
 }
 
-/** Returns whether the store would give each version the numbers that the source has given it. */
+/** Returns whether applying the step would reproduce the source's revision and version numbers exactly. */
 export function continues(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
   let reached = store.revision;
@@ -130,7 +130,7 @@ export function continues(store: RevisionStore, step: StandbyStep): Steps<boolea
 
 function* apply({ store, index, isStamped }: StepContext, step: StandbyStep): Steps<void> {
   const { writer, leases } = store;
-  // Events do not name their author.
+  // The author is empty, because the source's watch events do not include one.
   const author = isStamped ? "" : null;
   yield* everyItem(store, step, (item) => {
     if ("id" in item) return setLease(store, item, index);
@@ -143,14 +143,14 @@ function* apply({ store, index, isStamped }: StepContext, step: StandbyStep): St
   writer.commit(author);
 }
 
-/** A lease that has ended stays until the revision that deletes its keys has arrived. */
+/** Grants, updates or removes a lease. An ended lease stays until the revision that deletes its keys has arrived. */
 function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
   if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
   if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
   return true;
 }
 
-/** The items are the leases, and then the versions in their order. The old store serves until the new one is complete (Y2). */
+/** Builds a new store from the items: leases first, then versions by revision. The old store serves reads meanwhile. */
 function* load({ store: old, index, newStore }: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { revision, compactedRevision } = step;
   const store = newStore();
@@ -160,7 +160,7 @@ function* load({ store: old, index, newStore }: StepContext, step: StandbyStep):
     if ("id" in item) return setLease(store, item, index);
     const { key, value, modRevision, lease } = item;
     if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
-    // Keys of revision 1 are no changes.
+    // Revision 1 holds the initial keys and has no history, so a key can appear in it only once.
     if (modRevision === 1 && store.get(key) !== null) return false;
     reached = modRevision;
     if (lease !== NO_LEASE && store.leases.grant(lease, PLACEHOLDER_TTL_SECONDS, index))

@@ -1,4 +1,4 @@
-/** The users and roles of a source, in a step of its standby. */
+/** Encodes the source cluster's users and roles for replication to a standby. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { AUTH_SECTIONS, authItems, AuthLoader } from "../auth/auth-sections.ts";
 import { AuthState } from "../auth/auth-state.ts";
@@ -8,7 +8,7 @@ export function usersText(auth: AuthState): ByteString {
   return JSON.stringify(authItems(auth).map(([, items]) => items.flat()));
 }
 
-/** Returns null if `usersText` cannot have made the text. */
+/** Parses the output of `usersText`. Returns null if it is malformed. */
 export function parseUsers(text: ByteString): AuthState | null {
   const loader = new AuthLoader();
   try {
@@ -19,7 +19,10 @@ export function parseUsers(text: ByteString): AuthState | null {
   }
 }
 
-/** The revision only grows, because members tell the later users by it. Tokens stay valid while their password does. */
+/**
+ * Returns the source's users and roles as the standby's new auth state. The auth revision always increases, because
+ * members use it to tell which state is newer. A token stays valid unless its user's password has changed.
+ */
 export function adoptedUsers(own: AuthState, source: AuthState): AuthState {
   if (own.isInitial && source.isInitial) return own;
   const revision = Math.max(own.revision + 1, source.revision);

@@ -1,4 +1,4 @@
-/** The number of the call Hash. That of etcd depends on the pages of its file, so only members of one program can compare it. */
+/** Computes the result of the Hash RPC. It is not comparable with etcd's, which depends on the pages of the bbolt file. */
 import { crc32 } from "node:zlib";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../key-version.ts";

@@ -44,10 +44,10 @@ export class KvStateLoader {
   #lineage = NO_LINEAGE;
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
-  /** null before the revisions, and if the keys are in segments. */
+  /** Collects the keys of a format 4 snapshot. Null before the "revisions" section, and if the keys are in segments. */
   #keys: Format4Keys | null = null;
   #list: (SegmentList & { readonly segments: SegmentInfo[] }) | null = null;
-  /** null before the first section. */
+  /** The retry window is null until the first section gives its capacity. */
   #retries: RetryWindow | null = null;
   #kind: Kind = "revisions";
   /** The last log index in the sections of the present kind. */
@@ -58,7 +58,7 @@ export class KvStateLoader {
     this.#appliedIndex = appliedIndex;
   }
 
-  /** Returns why the section is refused; null if it is not. After a refusal the loader must not be used again. */
+  /** Loads a section. Returns an error message, or null on success. After an error the loader must not be used again. */
   add(section: string): string | null {
     const [name, content] = parseSection(section);
     if (this.#retries === null) {
@@ -186,7 +186,7 @@ export class KvStateLoader {
     return this.#list?.segments.push(info) !== undefined;
   }
 
-  /** Each log entry adds at most one id of a kind, and they are in the order of the log. */
+  /** Checks that the log indexes of remembered calls strictly ascend, and do not exceed the applied index. */
   #isNext(index: unknown): index is number {
     if (!isCount(index) || index <= this.#lastIndex || index > this.#appliedIndex) return false;
     this.#lastIndex = index;
@@ -194,7 +194,7 @@ export class KvStateLoader {
   }
 }
 
-/** An object, so that none can be missing. */
+/** All refusals. This is a Record so that the compiler reports a missing one. */
 const REFUSALS: Readonly<Record<CommandRefusal, true>> = {
   leaseNotFound: true,
   leaseExists: true,
@@ -234,7 +234,7 @@ function parseSection(section: string): readonly unknown[] {
   }
 }
 
-/** Strings that were parsed from text with other characters than ASCII take two bytes for each character. */
+/** Converts a string to one byte per character, to save memory. JSON.parse returns two-byte strings for non-ASCII input. */
 function withOneByteEach(value: unknown): unknown {
   return typeof value === "string" ? Buffer.from(value, "latin1").toString("latin1") : value;
 }

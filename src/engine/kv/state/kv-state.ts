@@ -62,15 +62,15 @@ export interface FrozenState {
   readonly appliedIndex: number;
   /** The number of keys. */
   readonly size: number;
-  /** Those that the sections name; null if the sections have the keys themselves. */
+  /** The segments that the sections refer to, or null if the sections contain the keys. */
   readonly segments: readonly FrozenSegment[] | null;
-  /** Returns the sections, each encoded when it is read. Not after `release`. */
+  /** Returns the lazily encoded sections. Must not be called after `release`. */
   sections(): Iterable<string>;
-  /** Can be called twice. */
+  /** Releases the frozen data. Idempotent. */
   release(): void;
 }
 
-/** This takes a millisecond or two, however many keys there are. No transaction may be running. */
+/** Returns a point-in-time view of a state, in a millisecond or two for any number of keys. No transaction may be running. */
 export function freezeState(state: KvState): FrozenState {
   const { appliedIndex, store, clusterInfo } = state;
   const frozen = new FrozenStore(store, clusterInfo.version >= SEGMENTS_VERSION ? "segments" : "history");

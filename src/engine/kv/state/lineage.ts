@@ -1,16 +1,21 @@
 /**
- * Identifies the history that has led to a state (K5). An index and a term do not, once disks have been rolled back.
+ * Identifies the history that has led to a state (rule K5). An index and a term do not, once disks have been rolled
+ * back.
  *
- * A running checksum covers all applied entries. Its value is remembered at each **waypoint**: an entry without a command, such as the
- * first of a term, and the entry after it, whose time makes it unique. Restarted members begin a new term, so two histories part at a
- * waypoint. A state therefore knows whether an entry is in its past, long after the log is gone.
+ * A running checksum covers all applied entries. A lineage sample records it at each entry without a command, such as
+ * the first of a term, and at the next entry, whose timestamp makes it unique. Restarted members begin a new term, so
+ * two histories always diverge at a sample. A state can therefore tell whether an entry is in its past, long after the
+ * log is gone.
+ *
+ * Example: term 5 begins with a no-op at index 100, so 100 and 101 are sampled. All disks are rolled back to index 99,
+ * and another term 5 begins at 100. The new entry 101 has a different timestamp, so the samples at 101 differ.
  */
 import { crc32 } from "node:zlib";
 
-/** About half as many terms. */
+/** The number of lineage samples to keep. A term adds about two. */
 export const MAX_WAYPOINTS = 512;
 
-/** What the checksum covers of an entry of raft/. */
+/** The fields of a Raft entry that the lineage checksum covers. */
 export interface SummedEntry {
   readonly index: number;
   readonly term: number;
@@ -27,11 +32,11 @@ export interface Waypoint {
 }
 
 export interface Lineage {
-  /** After the last applied entry. 0: there is no waypoint yet. */
+  /** The running checksum after the last applied entry, or 0 before the first sample. */
   readonly checksum: number;
-  /** The oldest first. Empty before the first command of cluster version 4. */
+  /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
   readonly waypoints: readonly Waypoint[];
-  /** Whether the next entry is a waypoint in any case. */
+  /** Whether the next entry is sampled even if it is a command. */
   readonly isOpen: boolean;
 }
 
@@ -44,15 +49,15 @@ export function checksumAfter(checksum: number, { index, term, payload }: Summed
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
 }
 
-/** Returns the checksum of the last waypoint at or before an applied entry; 0 if that is not known. */
+/** Returns the checksum of the last lineage sample at or before an applied entry; 0 if that is not known. */
 export function waypointAt(waypoints: readonly Waypoint[], index: number): number {
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
-/** In place of a checksum: the state is from before the load of a standby, so it is not the past of the present keys (K8). */
+/** A sentinel checksum for entries before a standby's load. The load replaced all keys, so those states are not ancestors. */
 export const BEFORE_LOAD = 2 ** 32;
 
-/** Returns the waypoints as archives see them. Members compare their logs by the whole lineage (D5). */
+/** Returns the lineage samples for archives, where history begins at a standby's last load. Members compare the full lineage. */
 export function waypointsSinceLoad(waypoints: readonly Waypoint[], loadIndex: number): readonly Waypoint[] {
   return [
     { index: 1, checksum: BEFORE_LOAD },
@@ -76,7 +81,7 @@ export class LineageRecorder {
 
   add(entry: SummedEntry): void {
     const isCommand = entry.payload.kind === "command";
-    // Unrelated clusters begin with the same no-op.
+    // The lineage starts at the first command, because unrelated clusters begin with the same no-op.
     if (!isCommand && this.#checksum === 0) return;
     this.#checksum = checksumAfter(this.#checksum, entry);
     if (isCommand && !this.#isOpen) return;
@@ -86,12 +91,12 @@ export class LineageRecorder {
   }
 }
 
-/** Returns the section of a checkpoint. */
+/** Encodes a lineage as the fields of its checkpoint section. */
 export function lineageFields({ checksum, waypoints, isOpen }: Lineage): readonly number[] {
   return [checksum, Number(isOpen), ...waypoints.flatMap((each) => [each.index, each.checksum])];
 }
 
-/** Returns null unless `lineageFields` can have made the numbers. */
+/** Decodes the output of `lineageFields`. Returns null if it is malformed. */
 export function lineageOf([checksum = 0, isOpen, ...pairs]: readonly number[]): Lineage | null {
   const waypoints = pairs.flatMap((index, at) =>
     at % 2 === 0 ? [{ index, checksum: pairs[at + 1] ?? 0 }] : [],

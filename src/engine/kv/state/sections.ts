@@ -1,4 +1,4 @@
-/** What the writers and the readers of a state's sections share (kv-state.ts). */
+/** Helpers for encoding and decoding the sections of a snapshot (kv-state.ts). */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { Stamps, StampState } from "../store/stamps.ts";
 
@@ -10,10 +10,13 @@ export type Scalar = string | number | null;
 /** Roughly what a number, or the quotes of a string, add to the length of a section. */
 const SCALAR_LENGTH = 8;
 
-/** What an item that is null counts: a section covers at most 1,024 of them. */
+/** The length charged for a null (skipped) item, so that one section covers at most 1,024 of them. */
 const NULL_LENGTH = SECTION_LENGTH / 1024;
 
-/** A server does other things after each section. So there is an empty one when many items were null. */
+/**
+ * Packs items into JSON sections, skipping nulls. Many nulls produce an empty section, so that the caller can yield to
+ * other work.
+ */
 export function* pack<T>(
   name: string,
   items: Iterable<T | null>,
@@ -46,7 +49,7 @@ export function stampFields({
   return [firstRevision, timeMs, checksum, newest.toString("base64"), ...(stepBack ?? [])];
 }
 
-/** Returns false if the values are not those of `stampFields`. */
+/** Restores stamps from the output of `stampFields`. Returns false if it is malformed. */
 export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boolean {
   const [firstRevision, timeMs, checksum, newest, stepped = 0, fromMs = 0] = values;
   if (!isCount(firstRevision) || !isCount(timeMs) || !isCount(checksum) || checksum >= 2 ** 32) return false;

@@ -1,5 +1,5 @@
 /**
- * The hash by which members compare their states (D2). Members of different versions compare it, too, so its definition can only
+ * The hash by which members compare their states (rule D2). Members of different versions compare it, too, so its definition can only
  * change with the cluster version. It does not depend on how the state is stored, and covers only the stamps of older
  * revisions.
  */
@@ -16,7 +16,7 @@ const ITEM_BYTES = 1024;
 
 type HashedParts = Omit<StateParts, "retryCapacity">;
 
-/** What is hashed; null: nothing. */
+/** The fields to hash next. A null item adds nothing to the hash, but counts towards the step's budget. */
 type Item = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */
@@ -25,7 +25,7 @@ export class StateHash {
   readonly #items: Iterator<Item, void>;
   readonly #hash = createHash("sha256");
 
-  /** Without keys, it is the hash of `raftkv check` (D6), which also covers alarms and archives. */
+  /** With `hasKeys` false, computes the hash for `raftkv check`, which covers alarms and archives instead of keys. */
   constructor(parts: HashedParts, hasKeys: boolean = true) {
     this.#store = parts.store;
     this.#items = itemsOf(parts, hasKeys);
@@ -44,7 +44,7 @@ export class StateHash {
     return null;
   }
 
-  /** Until this is called, the hashed revision is pinned. */
+  /** Unpins the hashed revision. */
   release(): void {
     this.#store.release();
   }
@@ -71,11 +71,11 @@ function* itemsOf(
   for (const [name, { pending, forgotten }] of sessions) yield [["session", name, pending, forgotten]];
 }
 
-/** A value counts by the CRC-32 of its bytes, so no value is read. */
+/** Yields the items to hash for all keys. Uses each value's stored CRC-32, so no value is read. */
 function* keyItems(store: FrozenStore): Generator<Item, void> {
   for (const found of store.versions()) {
     if (found === null) {
-      // Members free deleted keys at different times.
+      // Deleted keys are not hashed, because members free them at different times.
       yield [null];
     } else {
       const { key, valueChecksum, createRevision, modRevision, version, lease } = found;

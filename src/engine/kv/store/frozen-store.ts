@@ -24,21 +24,21 @@ export function holdSegments(frozen: readonly FrozenSegment[]): () => void {
   return () => releases.forEach((release) => release());
 }
 
-/** The content of a store at one moment, to be read while it changes. Freezing takes no longer for many keys. */
+/** A point-in-time view of a store that keeps changing. The cost of creating it does not depend on the number of keys. */
 export class FrozenStore {
   readonly revision: Revision;
   readonly compactedRevision: Revision;
   readonly historyStart: Revision;
   /** The number of keys. */
   readonly size: number;
-  /** The oldest first. */
+  /** The leases, oldest first. */
   readonly leases: readonly Pick<Lease, "id" | "ttlSeconds" | "grantIndex">[];
-  /** `remainingSeconds` of each of `leases`, which changes in place. */
+  /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
   readonly remainingSeconds: readonly (number | null)[];
   readonly stamps: StampState;
-  /** Only if they were asked for. */
+  /** The segments, or null unless the view was created for "segments". */
   readonly segments: readonly FrozenSegment[] | null;
-  /** Ends the reading. Can be called twice. */
+  /** Releases the pinned revision or the segments. Idempotent. */
   readonly release: () => void;
   readonly #store: RevisionStore;
   /** The first revisions of the blocks that `stampBlocks` has found. */
@@ -71,9 +71,7 @@ export class FrozenStore {
     return this.#store.versionsAt(ALL_KEYS, revision);
   }
 
-  /**
-   * Returns the versions that the oldest readable revision has from before `changes`, in the order of their revisions.
-   */
+  /** Returns the versions that predate `changes` and are still live at the compacted revision, sorted by revision. */
   *baseVersions(pace: Pace): Steps<Uint32Array> {
     const store = this.#store;
     // Revision 1 is not in the history.
@@ -98,8 +96,8 @@ export class FrozenStore {
   }
 
   /**
-   * Finds the blocks of stamps of `base` and of the changes, except the newest one. Returns a function that yields them in order, and
-   * the same ones each time. That throws RaftKvError if one is damaged.
+   * Finds the stamp blocks for `base` and the changes, except the newest block. Returns a function that yields the same
+   * blocks in order on each call, and throws RaftKvError if one is damaged.
    */
   *stampBlocks(base: Uint32Array, pace: Pace): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;
@@ -133,12 +131,12 @@ export class FrozenStore {
     return this.changeIds().map((id) => this.#store.version(id));
   }
 
-  /** As `changes`, without creating the versions. */
+  /** Yields the version ids of all changes from the compacted revision on. */
   changeIds(): Generator<VersionId, void, undefined> {
     return this.#store.history.idsBetween(this.compactedRevision, this.revision);
   }
 
-  /** Returns what a change has replaced. For the compacted revision only its own versions, whether the others are freed yet or not. */
+  /** Returns the version that a change replaced. Hides compacted versions, whether or not they have been freed yet. */
   formerOf(change: KeyVersion): KeyVersion | null {
     const former = this.#store.history.formerOf(change);
     const isKept = change.modRevision > this.compactedRevision || former?.modRevision === change.modRevision;
@@ -152,7 +150,7 @@ function doubled(ids: Uint32Array): Uint32Array {
   return larger;
 }
 
-/** Sorts by the digit of the revisions that has the value `unit`. Ids with the same digit keep their order. */
+/** Runs one stable pass of a radix sort by revision. `unit` is the place value of the digit. */
 function* sortedByDigit(
   versions: VersionTable,
   ids: Uint32Array,

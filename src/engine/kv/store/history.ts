@@ -1,4 +1,4 @@
-/** The changes that are not freed yet, oldest first: the versions that they have made. */
+/** The store's change history: the version id of each change that has not been freed, oldest first. */
 import { firstWhere } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
@@ -15,7 +15,7 @@ export class History {
   #base: ChangeNumber = 0;
   #start: ChangeNumber = 0;
   #end: ChangeNumber = 0;
-  /** What the changes keep on disk: the versions that they have replaced, and deletions. The store counts it. */
+  /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
   byteLength = 0;
 
   constructor(tables: Tables) {
@@ -65,14 +65,14 @@ export class History {
     return this.#tables.versions.wide(this.idOf(change), MOD);
   }
 
-  /** Returns the revision of the oldest change but `count`; null if there are not so many. */
+  /** Returns the revision of the change that follows the `count` oldest, or null if there is none. */
   revisionAfter(count: number): Revision | null {
     return count < this.length ? this.revisionOf(this.#start + count) : null;
   }
 
   /** Returns the first change from a revision on; `end` if there is none. */
   firstFrom(revision: Revision): ChangeNumber {
-    // Most readers want the last few changes.
+    // Search backwards from the end in growing strides, because most readers want the last few changes.
     let back = 1;
     while (back < this.length && this.revisionOf(this.#end - back) >= revision) back *= 4;
     const from = Math.max(this.#start, this.#end - back);
@@ -84,7 +84,7 @@ export class History {
     return this.idsBetween(first, last).map((id) => new StoredVersion(this.#tables, id));
   }
 
-  /** As `between`, without creating the versions. */
+  /** Yields the version ids of the changes in revisions `first` to `last`, skipping any that are freed meanwhile. */
   *idsBetween(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
     for (let change = this.firstFrom(first); ; change++) {
       change = Math.max(change, this.#start);

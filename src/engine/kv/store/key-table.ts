@@ -13,10 +13,10 @@ export type KeyRef = number;
 const UNIT_BITS = 13;
 const UNIT_MASK = (1 << UNIT_BITS) - 1;
 const BUFFER_BYTES = 8 << UNIT_BITS;
-/** A KeyRef has 32 bits. */
+/** The number of buffers that a 32-bit KeyRef can address. */
 export const MAX_KEY_BUFFERS = 2 ** (32 - UNIT_BITS);
 const LENGTH_BYTES = 4;
-/** A longer key has a buffer of its own. */
+/** A key whose cell would exceed this size gets a dedicated buffer. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
 
 const NO_BUFFER = Buffer.alloc(0);
@@ -24,18 +24,18 @@ const NO_BUFFER = Buffer.alloc(0);
 export class KeyTable {
   readonly #buffers: Buffer[] = [NO_BUFFER];
   readonly #unusedNumbers: number[] = [];
-  /** The first free cell of each size. It has the next one in place of a length. */
+  /** The head of the free list for each cell size. A free cell stores the next one in its length field. */
   readonly #free = new Map<number, KeyRef>();
   #current = 0;
   #used = BUFFER_BYTES;
   #usedBytes = 0;
 
-  /** What the present keys take in memory. */
+  /** The memory used by the stored keys. */
   get usedBytes(): number {
     return this.#usedBytes;
   }
 
-  /** Each has 64 KiB of short keys, or one key of more than 16 KiB. */
+  /** The number of buffers in use. Each holds 64 KiB of short keys, or one key of more than 16 KiB. */
   get bufferCount(): number {
     return this.#buffers.length - this.#unusedNumbers.length;
   }
@@ -85,7 +85,7 @@ export class KeyTable {
     copyKey(source, this.startOf(ref), source.readUInt32LE(cellOf(ref)), target, at);
   }
 
-  /** Has the CPU fetch a short key. The result means nothing. */
+  /** Prefetches a short key into the CPU cache. The result only keeps the read from being optimized away. */
   touch(ref: KeyRef): number {
     const buffer = this.bufferOf(ref);
     return (
@@ -99,8 +99,9 @@ export class KeyTable {
   }
 
   /**
-   * Returns 0 if the stored key equals `key`. Otherwise 1 more than the number of first bytes that they share, negative if the stored
-   * key comes before `key`. They are known to share `known` bytes.
+   * Compares a stored key with `key`, skipping `known` bytes that are known to match. Returns 0 if they are equal.
+   * Otherwise returns the common prefix length plus 1, negated if the stored key sorts first: stored "abc" and "abd"
+   * give -3.
    */
   compare(ref: KeyRef, key: ByteString, known = 0): number {
     const buffer = this.bufferOf(ref);
@@ -152,7 +153,7 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
   for (; n < length; n++) target[at + n] = source[start + n] as number;
 }
 
-/** Returns about how many first bytes `key` shares with the key at `start`, never too many. They share `known`, and both have `length`. */
+/** Returns a lower bound on the common prefix length of `key` and the key at `start`, between `known` and `length`. */
 function skipShared(buffer: Buffer, start: number, key: ByteString, known: number, length: number): number {
   let at = known;
   for (let run = THRESHOLDS.keyRunBytes; run >= THRESHOLDS.keyRunBytes && at < length;) {
@@ -168,7 +169,7 @@ function cellOf(ref: KeyRef): number {
   return (ref & UNIT_MASK) << 3;
 }
 
-/** Long cells come in fewer sizes, so that they are used again. */
+/** Returns the cell size for a key. Large cells use coarser size classes, so that freed ones are more often reused. */
 function cellBytes(keyBytes: number): number {
   const bytes = LENGTH_BYTES + keyBytes;
   const unit = bytes <= 256 ? 8 : 1 << (29 - Math.clz32(bytes));

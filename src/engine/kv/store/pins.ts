@@ -12,10 +12,10 @@ interface Pin {
   readonly giveWay: GiveWay | null;
 }
 
-/** The readers that last longer than a turn. */
+/** Tracks the revisions that long-running readers have pinned, so that compaction does not free their data. */
 export class Pins {
   readonly #pins = new Set<Pin>();
-  /** The oldest revision, and how many pins have it. With none, it must be looked for again. */
+  /** Caches the oldest pinned revision and its number of pins. A count of 0 means that the cache is stale. */
   #oldest: Revision = Infinity;
   #oldestCount = 0;
   #endsWithLast = false;
@@ -25,7 +25,7 @@ export class Pins {
     return this.#pins.size;
   }
 
-  /** The oldest revision that a reader needs. Each turn may ask, and stalled clients may have thousands of pins. */
+  /** The oldest pinned revision. It is cached, because it is read often and stalled clients may hold thousands of pins. */
   get revision(): Revision {
     if (this.#oldestCount > 0) return this.#oldest;
     this.#oldest = Infinity;
@@ -33,7 +33,7 @@ export class Pins {
     return this.#oldest;
   }
 
-  /** Returns a function that releases the pin. It can be called twice. Without `giveWay`, the reader must end by itself soon. */
+  /** Pins a revision, and returns an idempotent release function. A reader without the eviction callback must finish soon. */
   add(revision: Revision, giveWay: GiveWay | null = null): () => void {
     assert(!this.#endsWithLast || this.size > 0, "a replaced store is pinned before its files are closed");
     const pin = { revision, giveWay };
@@ -45,14 +45,14 @@ export class Pins {
     };
   }
 
-  /** Asks the clients that have pinned a revision before `revision` to give way. Returns how many pins were released. */
+  /** Asks the holders of pins older than `revision` to release them. Returns how many did. */
   press(revision: Revision, pressure: Pressure): number {
     const { size } = this;
     for (const pin of this.#pins) if (pin.revision < revision) pin.giveWay?.(pressure);
     return size - this.size;
   }
 
-  /** Called when the store is replaced. Its files are closed when it has no pin. */
+  /** Marks the store as replaced. Its files are closed when the last pin is released. */
   endWithLast(): void {
     this.#endsWithLast = true;
   }

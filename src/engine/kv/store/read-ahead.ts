@@ -1,41 +1,40 @@
 /**
- * Reads values that lie near each other in a segment with one read. It keeps the last blocks that it has read, so the values may be
- * asked for in any order. A block is read only when a second value of it is asked for soon after the first: for values that are
- * scattered over a large store, the rest of each block would be read in vain. A block that is in use gets a second chance: a list of
- * somewhat more values than the blocks hold would otherwise read a block for every few values.
+ * A block cache that fetches neighbouring values of a segment with one disk read. A block is loaded only on its second
+ * miss within a short time, so that scattered reads do not load whole blocks in vain. Eviction uses the second-chance
+ * algorithm, so that a range slightly larger than the cache does not thrash it.
  */
 import { crc32 } from "node:zlib";
 import { isDamage } from "../../../base/errors.ts";
 import type { Spool } from "./spool.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-/** A block has the values that begin in so much of a chunk: 64 KiB, unless the store is tuned. */
+/** The block size as a fraction of the chunk size: 64 KiB by default. */
 const BLOCK_SHARE = 1 / 4;
-/** Values that are longer than this share of a block are read alone. A block is longer by as much, so that its last value is complete. */
+/** Values longer than this fraction of a block bypass the cache. Blocks overlap by the same amount, so no value is cut off. */
 const MAX_VALUE_SHARE = 1 / 4;
-/** How many of the last single reads are remembered. */
+/** How many recent cache misses are remembered. */
 const RECENT_MISSES = 16;
-/** Offsets have 32 bits. */
+/** Offsets have 32 bits, so `handle * SEGMENT_SPAN + offset` identifies a block across all segments. */
 const SEGMENT_SPAN = 2 ** 32;
 
 interface Block {
   readonly bytes: Buffer;
-  /** Less than `bytes` has, if the file ended there. */
+  /** The number of valid bytes in `bytes`, which is lower at the end of the file. */
   readonly length: number;
-  /** Whether a value was taken from it since it last was the oldest block. */
+  /** The second-chance bit: whether the block was hit since it was last considered for eviction. */
   isUsed: boolean;
 }
 
 export class ReadAhead {
-  /** By their numbers, the oldest first. */
+  /** The cached blocks by block number, oldest first. */
   readonly #blocks = new Map<number, Block>();
-  /** The numbers of the blocks of the last single reads, in a ring. */
+  /** A ring buffer of the block numbers of recent misses. */
   readonly #misses = new Float64Array(RECENT_MISSES).fill(-1);
   #nextMiss = 0;
 
   /**
-   * Copies a value of the segment `handle` into `target`. Returns false if the caller must read it alone, which is also how damage is
-   * found: a block that disagrees with the value's checksum is dropped, because the file may have been repaired since.
+   * Copies a value of the segment `handle` into `target`. Returns false if the caller must read it directly. On a
+   * checksum mismatch the block is dropped, and the direct read decides whether the file is still damaged.
    */
   read(
     handle: number,
@@ -74,7 +73,7 @@ export class ReadAhead {
     return false;
   }
 
-  /** Returns null if the oldest block is still in use, or a part of the block is unreadable. The wanted value may still be intact. */
+  /** Loads a block. Returns null if the oldest block gets its second chance, or the read fails. The value may still be intact. */
   #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
     const isFull = this.#blocks.size === THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);

@@ -78,7 +78,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.#compactedRevision;
   }
 
-  /** No earlier change is in the history. */
+  /** The revision of the oldest change in the history. */
   get historyStart(): Revision {
     return this.history.revisionAfter(0) ?? this.writer.revision + 1;
   }
@@ -88,12 +88,12 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.writer.size;
   }
 
-  /** What the present keys and the history take on disk. */
+  /** The disk space used by the live keys and the history. */
   get byteLength(): number {
     return this.segments.liveBytes - this.staged.byteLength;
   }
 
-  /** About what the index takes in memory. */
+  /** The approximate memory use of the index. */
   get memoryBytes(): number {
     const { keys, index, stamps, versions } = this;
     return keys.usedBytes + index.usedBytes + stamps.memoryBytes + (ROW_BYTES + 8) * versions.count;
@@ -227,7 +227,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     }
   }
 
-  /** Forgets what only reads before `revision` need. It must be after the compacted revision, and not in the future. */
+  /** Marks the history before `revision` as compacted. `revision` must be after the last compaction, and not in the future. */
   compact(revision: Revision): void {
     this.#compactedRevision = revision;
     this.#skipPointers.clear();

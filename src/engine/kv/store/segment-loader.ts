@@ -14,7 +14,7 @@ import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./ver
 import { isCount } from "../state/sections.ts";
 import { isStagedRecord } from "../standby/staged-parts.ts";
 
-/** What a checkpoint says of its store. */
+/** The description of a store's segments in a checkpoint. */
 export interface SegmentList {
   /** Base segments first. */
   readonly segments: readonly SegmentInfo[];
@@ -22,8 +22,8 @@ export interface SegmentList {
 }
 
 /**
- * Adds a segment of a checkpoint to a store that has its revisions, its leases and the segments before this one. Refuses what no
- * server would have written.
+ * Loads one segment of a checkpoint, and rejects inconsistent records. The store must already have its revisions, its
+ * leases and all earlier segments.
  */
 export class SegmentLoader {
   readonly segment: ValueSegment;
@@ -34,7 +34,7 @@ export class SegmentLoader {
   readonly #unsorted: UnsortedKeys | null;
   #valueOffset = 0;
 
-  /** `unsorted` gets the keys in place of the index. */
+  /** If `unsorted` is given, keys are collected there instead of being inserted into the index. */
   constructor(
     store: RevisionStore,
     info: SegmentInfo,
@@ -53,7 +53,7 @@ export class SegmentLoader {
     return this.segment.records === this.#info.records && this.#valueOffset === this.#info.values.size;
   }
 
-  /** Adds the whole records at the beginning of `bytes`, the next of the keys file. Returns their size; null if one is refused. */
+  /** Loads the complete records in the next chunk of the keys file. Returns the bytes consumed, or null for an invalid record. */
   add(bytes: Buffer): number | null {
     const { segment } = this;
     const { dead, records } = this.#info;
@@ -89,7 +89,7 @@ export class SegmentLoader {
     return hashes;
   }
 
-  /** The key ends at `end`. */
+  /** Restores the record whose key ends at offset `end`. Returns false if it is invalid. */
   #restore(bytes: Buffer, end: number, head: RecordHead, hash: number): boolean {
     const store = this.#store;
     const { versions, history } = store;

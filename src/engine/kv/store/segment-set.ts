@@ -1,4 +1,4 @@
-/** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
+/** Manages a store's segments: appends records, and garbage-collects segments by moving live records out. */
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
@@ -27,17 +27,17 @@ import {
 } from "./version-table.ts";
 import { chooseVictim, type Victim } from "./victim-choice.ts";
 
-/** Offsets have 32 bits, and a follower gets a segment that has changed as a whole. */
+/** Segments are capped because offsets have 32 bits, and a changed segment is sent to a follower in full. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
-/** A value that takes this share of a chunk is written to its file from the entry that has brought it. */
+/** Values of at least this fraction of a chunk are written straight from their log entry's buffer, without a copy. */
 const SHARED_VALUE_SHARE = 1 / 8;
 
-/** A collection that meets a damaged value looks this far for others, so that they are fetched together. */
+/** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
 const LOOK_AHEAD_RECORDS = 512;
 const LOOK_AHEAD_BYTES = 2 * 1024 * 1024;
 
-/** Takes the place of a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
+/** A placeholder for a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
 export interface LostValue extends ByteRange {
   readonly lost: DamagedValue;
 }
@@ -45,29 +45,29 @@ export interface LostValue extends ByteRange {
 export class SegmentSet {
   readonly pins = new Pins();
   readonly damaged = new DamagedValues();
-  /** Called when a damaged segment has been collected. */
+  /** Called when garbage collection has rewritten a damaged segment. */
   onRepaired: ((damage: SegmentDamage, values: number) => void) | null = null;
   tuning: StoreTuning = DEFAULT_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
   readonly #readAhead = new ReadAhead();
-  /** By handle, those of changes in the order of their revisions. */
+  /** All segments by handle. Change segments are in revision order. */
   #segments = new Map<number, ValueSegment>();
   #nextHandle = 0;
   /** The handles of the segments that get the next change, and the next base version. */
   #changesHead = -1;
   #baseHead = -1;
   #victim: Victim | null = null;
-  /** Segments that were collected, or whose store was replaced, until storage closes them. */
+  /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
-  /** The damaged value that the collection has last waited for. */
+  /** The damaged value at which the last look-ahead started, so that the scan is not repeated. */
   #lookedFrom: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
   #hasUnwritten = false;
   #isReplaced = false;
-  /** Nothing has died, and no segment has ended, since `#chooseVictim` found none at this revision. */
+  /** The history start at which nothing was worth collecting. Reset when a record dies or a segment is sealed. */
   #tidyAt: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
@@ -89,7 +89,7 @@ export class SegmentSet {
     return this.#collectedBytes;
   }
 
-  /** Base segments first, then those of changes in their order. */
+  /** Returns all segments: base segments first, then change segments in revision order. */
   all(): readonly ValueSegment[] {
     return [...this.#segments.values()].toSorted((a, b) => Number(b.isBase) - Number(a.isBase));
   }
@@ -153,13 +153,13 @@ export class SegmentSet {
     }
   }
 
-  /** Throws DamagedValue if an earlier read has, and no copy has arrived since. */
+  /** Throws DamagedValue if the value is known to be damaged and has not been repaired. */
   checkKnown(id: VersionId): void {
     const known = this.damaged.missing.get(id);
     if (known !== undefined) throw known;
   }
 
-  /** Takes what another member has sent for a damaged value, if that is a copy. */
+  /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
   mend(damaged: DamagedValue, bytes: Uint8Array): void {
     if (this.damaged.accept(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
   }
@@ -169,7 +169,7 @@ export class SegmentSet {
     return this.#segments.values().some(({ damage }) => damage !== null);
   }
 
-  /** As `readValue`, for one of many values: its neighbours in the segment may be read with it. */
+  /** Reads a value through the read-ahead cache, for callers that read many. Throws DamagedValue. */
   readOneOfMany(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const { values } = this.#segmentOf(id);
@@ -191,7 +191,7 @@ export class SegmentSet {
       this.readValue(id, target, at);
   }
 
-  /** Writes the record of a version whose key, revisions and lease are set. The bytes of a range must never change. */
+  /** Appends a version's record. Its row must be filled in. A ByteRange is retained, so it must not change. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
     const handle = this.#headFor(isBase);
     const segment = this.#segmentAt(handle);
@@ -216,13 +216,13 @@ export class SegmentSet {
     this.#appendRecord(segment, handle, id, offset);
   }
 
-  /** Adds a segment for changes whose records are written after those of later ones. Returns its handle. */
+  /** Reserves a segment at the current end of the history, for records that will be written later. Returns its handle. */
   reserve(): number {
     this.seal(this.#changesHead);
     return this.adopt(new ValueSegment(false));
   }
 
-  /** Lets `write` append changes without values: to a reserved segment or its successor, or else as usual. Returns the handle. */
+  /** Calls `write` to append deletion records to the `reserved` segment, or to the head segment. Returns the handle used. */
   appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
     let handle = reserved ?? this.#headFor(false);
     if (reserved !== null && this.#endsHere(reserved)) handle = this.#insertBeside(reserved, 1);
@@ -248,7 +248,7 @@ export class SegmentSet {
     return this.#nextHandle++;
   }
 
-  /** Notes that the next record of a segment is that of a version whose other fields are set. */
+  /** Registers a version as the next record of a segment, and stores that location in its row. */
   locate(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
     const bytes = this.bytesOf(id);
     this.#versions.set(id, SEGMENT, handle);
@@ -269,7 +269,7 @@ export class SegmentSet {
     this.#tidyAt = null;
   }
 
-  /** Returns what a version takes in its segment. */
+  /** Returns the size of a version on disk. */
   bytesOf(id: VersionId): number {
     return (
       RECORD_HEAD_BYTES + this.#keys.lengthOf(this.#versions.get(id, KEY)) + this.#versions.get(id, LENGTH)
@@ -277,8 +277,9 @@ export class SegmentSet {
   }
 
   /**
-   * Moves about a chunk of live records out of a segment. Changes from `historyStart` on keep their order. Returns false if no
-   * segment is worth that, or a damaged value must be waited for.
+   * Runs one step of garbage collection, which moves about a chunk of live records out of a segment. Changes from
+   * `historyStart` on keep their order. Returns false if there is nothing to collect, or a damaged value blocks the
+   * step.
    */
   collect(historyStart: Revision): boolean {
     const victim = (this.#victim ??= this.#chooseVictim(historyStart));
@@ -295,7 +296,7 @@ export class SegmentSet {
       const value = this.#valueToMove(id, victim);
       if (value === null) {
         this.#lookAhead(segment, --victim.record);
-        // That may take any time, and the other segments must not wait.
+        // A file may stay unreadable indefinitely, so move on to the other segments.
         if (this.damaged.missing.get(id)?.search === "unreadable") this.#endCollection(victim);
         return false;
       }
@@ -308,7 +309,7 @@ export class SegmentSet {
     this.#retired.push(segment);
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
-    // Without a copy or a loss, the damage was in a dead value.
+    // If no value was repaired or lost, only dead data was damaged. That counts as one repair.
     if (segment.damage !== null && (victim.mended > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.mended));
     return true;
@@ -320,7 +321,7 @@ export class SegmentSet {
     this.#victim = null;
   }
 
-  /** Called when another store takes the place of this one. Its pinned readers go on. */
+  /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
   retireAll(): void {
     this.#retired = this.#retired.concat([...this.#segments.values()]);
     this.pins.endWithLast();
@@ -332,7 +333,7 @@ export class SegmentSet {
     return this.#retired.length > 0;
   }
 
-  /** No version is in a collected segment, so only the readers of a replaced store need retired ones. */
+  /** Returns whether a retired segment can be closed. Only a replaced store's segments can have pinned data. */
   #isUnused(segment: ValueSegment): boolean {
     return !segment.isHeld && (!this.#isReplaced || this.pins.size === 0);
   }
@@ -371,7 +372,7 @@ export class SegmentSet {
     };
   }
 
-  /** Returns null if the value must be waited for. A lost one is moved as it is, so that checkpoints can be sent again. */
+  /** Reads a value, or returns null while it awaits repair. Lost values move as is, to unblock checkpoints. */
   #valueToMove(id: VersionId, victim: Victim): Buffer | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
     const damaged = this.#tryRead(id, value);
@@ -385,7 +386,7 @@ export class SegmentSet {
     return this.recoverableStateOf(id);
   }
 
-  /** Returns the bytes that the file has in the place of a value, unchecked; zeros after its end; null if it cannot be read. */
+  /** Returns a value's raw bytes without verifying them, zero-filled past the end of the file. Returns null on an I/O error. */
   recoverableStateOf(id: VersionId): Buffer | null {
     const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
     try {
@@ -423,7 +424,7 @@ export class SegmentSet {
     }
   }
 
-  /** Moves a version to the heir of `victim`, or without one to a base segment. */
+  /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
   #move(id: VersionId, value: Buffer, victim: Victim | null): void {
     const handle = victim === null ? this.#headFor(true) : this.#heirOf(victim);
     const to = this.#segmentAt(handle);
@@ -437,7 +438,7 @@ export class SegmentSet {
     this.#appendRecord(to, handle, id, offset);
   }
 
-  /** The heir comes right before the victim, so a checkpoint at any step has the changes in their order. */
+  /** Returns the victim's replacement, which directly precedes it so that changes always stay in order. */
   #heirOf(victim: Victim): number {
     if (victim.heir === -1) victim.heir = this.#insertBeside(victim.handle, 0);
     return victim.heir;

@@ -14,22 +14,22 @@ interface Chunk {
   readonly bytes: Buffer;
   /** The offset of its first byte. */
   readonly offset: number;
-  /** The buffer that `bytes` begins; null: they belong to a caller of `share`. */
+  /** The reusable buffer behind `bytes`, or null if a caller of `share` owns the bytes. */
   readonly whole: Buffer | null;
 }
 
-/** Chunks that were written are filled again: they are still in the CPU's cache, and the garbage collector has less to do. */
+/** A pool of written chunk buffers. Reusing them helps the CPU cache, and reduces garbage. */
 const spare: Buffer[] = [];
 const MAX_SPARE = 4;
 const MAX_SPARE_BYTES = 256 * 1024;
 
 /**
- * Bytes that are only appended to. They stay in memory until storage has written them to a file, so appending never waits for a
- * disk, and never fails. Without storage, as in tests, all of them stay.
+ * An append-only byte stream with a write-behind buffer. Bytes stay in memory until storage has written them to the
+ * file, so appending never blocks or fails. Without a file, as in tests, all bytes stay in memory.
  */
 export class Spool {
   file: SpoolFile | null = null;
-  /** What is not in the file yet, and the chunk that is being filled. */
+  /** The unwritten chunks, including the one being filled. */
   readonly #chunks: Chunk[] = [];
   #size: number;
   #writtenBytes: number;
@@ -39,7 +39,7 @@ export class Spool {
   #isOpen = false;
   #isLastShared = false;
 
-  /** `size` and `checksum`: of what the file has already. */
+  /** `size` and `checksum` describe the file's existing content. */
   constructor(size = 0, checksum = 0) {
     this.#size = size;
     this.#writtenBytes = size;
@@ -71,7 +71,7 @@ export class Spool {
     return this.#chunks.length > Number(this.#isOpen);
   }
 
-  /** The buffer that the last `reserve` has made room in. */
+  /** The buffer in which the last `reserve` allocated. */
   get tail(): Buffer {
     return (this.#chunks.at(-1) as Chunk).bytes;
   }
@@ -81,7 +81,7 @@ export class Spool {
     let last = this.#chunks.at(-1);
     if (!this.#isOpen || last === undefined || this.#size + length > last.offset + last.bytes.length) {
       this.closeChunk();
-      // A small store takes little memory, and so does a small value between large ones.
+      // Chunks start small, so that a small store, or a small value between large ones, wastes little memory.
       const size = Math.max(
         length,
         Math.min(chunkBytes, Math.max(4096, this.#isLastShared ? 0 : this.#size)),
@@ -116,7 +116,10 @@ export class Spool {
     this.wrote(this.#writtenBytes);
   }
 
-  /** Returns the bytes that the file lacks, of full chunks or before `end`. They stay as they are until `wrote` covers them. */
+  /**
+   * Returns the unwritten bytes of all full chunks, and of the open chunk up to `end`. They stay valid until they are
+   * marked written.
+   */
   unwritten(end: number): readonly Buffer[] {
     return this.#chunks.flatMap(({ bytes, offset }, number) => {
       const isFull = number < this.#chunks.length - Number(this.#isOpen);
@@ -125,7 +128,7 @@ export class Spool {
     });
   }
 
-  /** Records that the file has so many bytes, and can be read. */
+  /** Records that the first `size` bytes are readable from the file, and releases their chunks. */
   wrote(size: number): void {
     this.#writtenBytes = size;
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {

@@ -14,7 +14,7 @@ import type { Revision } from "../key-version.ts";
 
 export const BLOCK_REVISIONS = 64;
 
-/** `author`: see author.ts. */
+/** The commit time and author of a revision. history/author.ts defines the author's format. */
 export interface StoredStamp {
   readonly timeMs: number;
   readonly author: ByteString;
@@ -30,7 +30,7 @@ export function blockStartOf(revision: Revision): Revision {
 export class StampBlock {
   readonly start: Revision;
   readonly #authors: ByteString[] = [];
-  /** For each revision so far. */
+  /** The author number and the time of each revision in the block. */
   readonly #numbers: number[] = [];
   readonly #times: number[] = [];
 
@@ -57,7 +57,7 @@ export class StampBlock {
     return this.#times.at(-1) ?? 0;
   }
 
-  /** Revisions only grow. */
+  /** Adds a stamp. Revisions must be added in ascending order. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
     while (this.start + this.#numbers.length < revision) {
       this.#numbers.push(0);
@@ -73,7 +73,7 @@ export class StampBlock {
     return author === undefined ? null : { timeMs: this.#times[revision - this.start] as number, author };
   }
 
-  /** Returns the revisions that have stamps, with those. */
+  /** Returns a [revision, stamp] pair for each revision that has a stamp. */
   entries(): readonly (readonly [Revision, StoredStamp])[] {
     return this.#numbers.flatMap((_, at) => {
       const stamp = this.at(this.start + at);

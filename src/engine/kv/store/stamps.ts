@@ -13,41 +13,41 @@ import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./s
 import { StoredVersion, type Tables } from "./stored-version.ts";
 import { MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 
-/** A revision whose time is before `fromMs`, the time of the revision before it. */
+/** A backward clock jump: the time of `revision` is before `fromMs`, the time of the previous revision. */
 type StepBack = readonly [revision: Revision, fromMs: number];
 
-/** What a checkpoint has of the stamps. */
+/** The state of the stamps, as saved in a checkpoint. */
 export interface StampState {
   /** The first revision that has got a stamp; 0: none. */
   readonly firstRevision: Revision;
-  /** The time of the log; 0: none. */
+  /** The timestamp of the applied log, or 0 if there is none. */
   readonly timeMs: number;
   /** The CRC-32 of all earlier blocks, also of those that are freed. */
   readonly checksum: number;
   /** The encoded newest block; empty: none. */
   readonly newest: Buffer;
-  /** The last one; null: all times ascend. */
+  /** The most recent backward clock jump, or null if there was none. */
   readonly stepBack: StepBack | null;
 }
 
 interface Held {
-  /** How many versions the store has of the block's revisions. */
+  /** The reference count: how many stored versions belong to the block's revisions. */
   versions: number;
-  /** The row of its record; NO_VERSION for the newest block, and for a lost one. */
+  /** The row of the block's record. NO_VERSION for the newest block, and for a lost one. */
   id: VersionId;
 }
 
-/** What a block takes in memory besides its row. */
+/** The memory overhead of a block, excluding its row. */
 const HELD_BYTES = 80;
 
-/** Returns whether a record has a block of stamps. No version of a key has these numbers. */
+/** Returns whether a record holds a block of stamps. A real key never has version 1 without a create revision. */
 export function isStampRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
   return record.createRevision === 0 && record.version === 1;
 }
 
 export class Stamps {
   readonly #tables: Tables;
-  /** By the first revision of the block. */
+  /** The blocks that are still referenced, keyed by their first revision. */
   readonly #held = new Map<Revision, Held>();
   #firstRevision: Revision = 0;
   #timeMs = 0;
@@ -55,24 +55,24 @@ export class Stamps {
   #stepBack: StepBack | null = null;
   #newest: StampBlock | null = null;
   #lastRead: StampBlock | null = null;
-  /** The empty key of the records; 0 before the first. */
+  /** The empty key that all block records share, or 0 until it is allocated. */
   #key: KeyRef = 0;
 
   constructor(tables: Tables) {
     this.#tables = tables;
   }
 
-  /** See StampState. */
+  /** The first revision that has a stamp, or 0. */
   get firstRevision(): Revision {
     return this.#firstRevision;
   }
 
-  /** See StampState. */
+  /** The timestamp of the applied log, or 0. */
   get timeMs(): number {
     return this.#timeMs;
   }
 
-  /** See StampState. */
+  /** The most recent backward clock jump, or null. */
   get stepBack(): StepBack | null {
     return this.#stepBack;
   }
@@ -119,13 +119,13 @@ export class Stamps {
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
-  /** Notes the time of an entry (H2). */
+  /** Advances the log's timestamp to an entry's time. With `mayStepBack`, it also follows a large backward jump. */
   advanceTo(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#timeMs) this.#timeMs = timeMs;
     else if (mayStepBack) this.#timeMs = timeAfter(this.#timeMs, timeMs);
   }
 
-  /** Stamps the next revision, which has made so many versions, with the latest time. `author` null: it gets no stamp. */
+  /** Stamps a new revision with the log's timestamp, unless `author` is null. `versions` is the number of versions it created. */
   add(revision: Revision, versions: number, author: ByteString | null): void {
     if (author !== null) {
       this.#firstRevision ||= revision;
@@ -140,7 +140,7 @@ export class Stamps {
     this.count(revision, versions);
   }
 
-  /** Notes that the store has more versions of a revision, or fewer. */
+  /** Adjusts the reference count of a revision's block by `versions`, and frees the block at zero. */
   count(revision: Revision, versions: number): void {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
     const start = blockStartOf(revision);
@@ -151,7 +151,7 @@ export class Stamps {
     this.#held.delete(start);
   }
 
-  /** Gives up the blocks of which no member has a copy. Users cannot delete a block, so it would prevent backups for ever. */
+  /** Frees the blocks of which no member has a copy. Users cannot delete a block, so a lost one would block backups forever. */
   freeLost(): void {
     for (const { id, search, value } of this.#tables.segments.damaged.missing.values()) {
       const held = this.#held.get(blockStartOf(value.modRevision));
@@ -159,7 +159,7 @@ export class Stamps {
     }
   }
 
-  /** Begins a store that is being built, before its versions are counted. Throws as `StampBlock.decode`. */
+  /** Restores the state from a checkpoint, before versions are counted. Throws if the newest block is malformed. */
   restore({ firstRevision, timeMs, checksum, newest, stepBack }: StampState): void {
     this.#newest = newest.length === 0 ? null : StampBlock.decode(newest);
     this.#firstRevision = firstRevision;
@@ -168,14 +168,17 @@ export class Stamps {
     this.#stepBack = stepBack;
   }
 
-  /** Adds the row of a record that exists, which the caller must locate. Returns null if the block has one already. */
+  /** Allocates the row for a block loaded from a segment. The caller sets its location. Returns null for a duplicate. */
   restoreRecord(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
     const held = this.#heldAt(start);
     return held.id === NO_VERSION ? (held.id = this.#newRow(start)) : null;
   }
 
-  /** Completes a store that has got its versions before `restore`. Throws as `StampBlock.decode`. */
+  /**
+   * Counts references and adds the blocks, for a store whose versions were loaded before `restore`. Throws on a
+   * malformed block.
+   */
   restoreBlocks(blocks: Iterable<Buffer>): void {
     const { segments, versions } = this.#tables;
     for (const segment of segments.all()) {

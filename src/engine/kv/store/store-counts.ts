@@ -1,14 +1,14 @@
-/** What the stores of a process have done. Only metrics read this: it is no part of the state. */
+/** Per-process operation counters for metrics. They are not part of the replicated state. */
 export class StoreCounts {
   puts = 0;
-  /** Of keys and values. */
+  /** The total size of the keys and values put. */
   putBytes = 0;
   deletes = 0;
   ranges = 0;
-  /** Those with more than one operation. */
+  /** Counts only transactions with more than one operation. */
   transactions = 0;
   /** Changes that have left the history. */
   compactedChanges = 0;
-  /** The size of the values that puts have kept. Each is read and written again. */
+  /** The bytes copied by puts with `ignore_value`, which read the old value and write it again. */
   copiedBytes = 0;
 }

@@ -1,4 +1,4 @@
-/** Questions about a range that cost less than visiting it. */
+/** Range queries on the index and the history: counting keys, visiting them, and listing their changes. */
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import type { Pace, Steps } from "../steps.ts";
@@ -15,7 +15,7 @@ export interface QueriedStore extends Tables {
   visible(latest: VersionId, revision: Revision): VersionId;
 }
 
-/** Looking at so many rows takes as long as handling a key. */
+/** In a step's budget, this many rows count as one key. */
 const ROWS_PER_KEY = 8;
 
 /**
@@ -71,12 +71,12 @@ export function* visitAt(
 }
 
 /**
- * Yields the committed changes of a range from a revision on, in their order, and null at the end of each step. Between steps, the
- * revision before `since` must be pinned.
+ * Yields the committed changes of a range from revision `since` on, in order, and null at the end of each step. Between
+ * steps, the revision before `since` must be pinned.
  *
- * Reading the history costs as much as all keys have changed. Following the chains of the range's keys costs as much as the range has
- * changed, but finds the oldest change last. So the history is read first, and whenever it has had many changes of other keys, the
- * chains are tried with as much work.
+ * Scanning the history costs time for the changes of all keys. Walking version chains costs only the range's own
+ * changes, but finds the oldest one last. So this scans first, and after skipping many unrelated changes, tries the
+ * chains with an equal budget.
  */
 export function* changesOf(
   store: QueriedStore,

@@ -31,21 +31,24 @@ export interface StoreReader {
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "stepBack">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
-  /** Gets each change of a key, with the bytes that key and value have gained by it. Only api/limits/ sets it. */
+  /** Called for each change of a key, with the size difference of its key and value. api/limits/ uses it to track quotas. */
   onResize: ((key: ByteString, bytes: number) => void) | null;
   /** How many keys long work may handle in one step. */
   readonly stepKeys: number;
-  /** Returns the pace for one piece of long work. */
+  /** Returns a new step budget for one long computation. */
   newPace(): Pace;
 
-  /** Keeps a readable revision and all later changes until the result is called. A reader that waits for a client needs `giveWay`. */
+  /**
+   * Protects a revision and all later changes from being freed, until the returned function is called. A reader that
+   * may wait for a client must pass an eviction callback.
+   */
   pin(revision: Revision, giveWay?: GiveWay | null): () => void;
 
   /** Returns the version of a key without the changes of a running transaction; null if it is missing. */
   get(key: ByteString): LiveVersion | null;
   /** Returns the version that a key had at a readable revision; null if it was missing. */
   at(key: ByteString, revision: Revision): LiveVersion | null;
-  /** As `at`, without creating the version. */
+  /** Returns the id of a key's version at a readable revision, or null if the key was missing. */
   idAt(key: ByteString, revision: Revision): VersionId | null;
 
   /** Yields the version of each key of a range at a pinned revision, in order; null for a key that had none. */
@@ -74,13 +77,13 @@ export interface StoreReader {
   /** Returns the newest version of the same key up to a readable revision, which may be a deletion; null if there is none. */
   idUpTo(latest: VersionId, revision: Revision): VersionId | null;
 
-  /** `id` may be a deletion. */
+  /** Returns the version with this id, which may be a deletion. */
   version(id: VersionId): KeyVersion;
-  /** `id` is no deletion. */
+  /** Returns the version with this id, which must not be a deletion. */
   live(id: VersionId): LiveVersion;
-  /** For encoding many versions. */
+  /** Returns a reusable view, to encode many versions without allocating. */
   newView(): VersionView;
-  /** Returns a number by which values that lie near each other on disk come together. Other members have other numbers. */
+  /** Returns a sort key that groups values by their location on this member's disk. */
   fileOrderOf(id: VersionId): number;
   /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer): void;
@@ -91,15 +94,15 @@ export interface StoreReader {
   numberOf(id: VersionId, field: VersionNumber): number;
 }
 
-/** The leader's clock of leases may also listen. */
+/** Read-only access to leases. The leader's LeaseClock may also set the listener. */
 export type LeaseReader = Pick<Leases, "size" | "has" | "get" | "all" | "listener">;
 
 export interface StoreUsage {
-  /** What the present keys and the history take on disk. */
+  /** The disk space used by the live keys and the history. */
   readonly liveBytes: number;
-  /** The segments, with their dead records. */
+  /** The size of all segments, including dead records. */
   readonly fileBytes: number;
-  /** About what the index takes in memory. */
+  /** The approximate memory use of the index. */
   readonly memoryBytes: number;
   readonly pins: number;
   /** Whether compacted versions are still to be freed. */

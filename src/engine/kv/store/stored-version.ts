@@ -14,7 +14,7 @@ import {
   type VersionTable,
 } from "./version-table.ts";
 
-/** What a store consists of. */
+/** The core data structures of a store. */
 export interface Tables {
   readonly keys: KeyTable;
   readonly versions: VersionTable;
@@ -22,12 +22,12 @@ export interface Tables {
 }
 
 const scratch: Buffer = Buffer.allocUnsafeSlow(64 * 1024);
-/** Lasts until the next garbage collection, which new buffers would bring about much sooner. */
+/** A scratch buffer for large values. Reuse reduces GC pressure, and the weak reference lets the GC free it. */
 let largeScratch: WeakRef<Buffer> | null = null;
 
 /**
- * A copy of a row, without the place of its value: a collection can move that at any time. The value is read when it is asked for,
- * which is possible until the version is freed.
+ * A copy of a VersionTable row. It omits the value's location, which segment garbage collection can change at any time.
+ * The value is read lazily, and stays readable until the version is freed.
  */
 export class StoredVersion implements KeyVersion {
   readonly key: ByteString;
@@ -40,7 +40,7 @@ export class StoredVersion implements KeyVersion {
   readonly id: VersionId;
   readonly #tables: Tables;
 
-  /** `key` spares creating the string. */
+  /** Pass `key` if it is known, to avoid decoding it again. */
   constructor(tables: Tables, id: VersionId, key?: ByteString) {
     const { keys, versions } = tables;
     this.key = key ?? keys.text(versions.get(id, KEY));
@@ -63,7 +63,7 @@ export class StoredVersion implements KeyVersion {
   }
 }
 
-/** See `KeyVersion.readValue`. */
+/** Copies a version's value into `target` at offset `at`. `isAlone` disables read-ahead. */
 export function readValueOf(
   { versions, segments }: Tables,
   { id, modRevision }: Pick<KeyVersion, "id" | "modRevision">,
@@ -76,7 +76,7 @@ export function readValueOf(
   else segments.readOneOfMany(id, target, at);
 }
 
-/** Reads the value of a version that is no deletion. `isAlone`: as for `readValue`. */
+/** Returns the value of a live version as a string. `isAlone` disables read-ahead. */
 export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
   return readBriefly(version, isAlone).toString("latin1", 0, version.valueLength);
 }

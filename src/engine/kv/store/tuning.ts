@@ -1,4 +1,4 @@
-/** Sizes that change nothing of what a store contains. The simulator makes them tiny. */
+/** Performance settings that never affect a store's content. The simulator makes them tiny. */
 export interface StoreTuning {
   /** A segment ends at this size, or at a 64th of the store if that is more. */
   readonly segmentBytes: number;
@@ -6,7 +6,7 @@ export interface StoreTuning {
   readonly chunkBytes: number;
   /** How many keys long work handles before it lets the server do other things. That takes a millisecond or two. */
   readonly stepKeys: number;
-  /** The clock by which a step ends sooner, if its values are slow to read. Absent: none. */
+  /** The clock for the time limit of a step. Without it, only `stepKeys` limits a step. */
   readonly nowMs?: () => number;
 }
 
@@ -17,52 +17,55 @@ export const DEFAULT_TUNING: StoreTuning = {
 };
 
 const thresholds = {
-  /** A walk along a chain notes one of so many versions. */
+  /** The number of versions between two skip pointers in a key's version chain. */
   skipPointerSpacing: 16,
-  /** A key gets its first landmarks when a walk has passed so many. */
+  /** A key gets skip pointers only once a single lookup would create at least this many. */
   minSkipPointers: 4,
-  /** A place hint hashes the end of its key, where keys mostly differ. */
+  /** Index hints hash only this many trailing bytes of a key, where keys differ most. */
   hintHashedBytes: 40,
-  /** So many keys stay in the CPU's cache. */
+  /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
-  /** With more deletions at a time, the CPU has forgotten the first rows when they are used. */
+  /** Deletions run in batches of this size, so that prefetched rows are still in the CPU cache when they are used. */
   deletionBatchKeys: 32,
-  /** A watch gives up the chains when they have so many changes for each key of a step, because those are sorted at once. */
+  /**
+   * A watch stops walking version chains after finding this many times `stepKeys` changes, because it must sort them in
+   * one step.
+   */
   chainChangesPerStepKey: 16,
-  /** The blocks take 5 MiB. */
+  /** The capacity of the read-ahead cache: 5 MiB by default. */
   readAheadBlocks: 64,
   /** The history is allocated and freed in arrays of this length. */
   historyArrayChanges: 4096,
   /** The base of the radix sort by revision: a power of 2. */
   revisionRadix: 4096,
-  /** The rows of a longer result have left the CPU's cache when they are encoded. */
+  /** Results with more rows than this are prefetched during encoding, because they do not fit in the CPU cache. */
   cachedRows: 4096,
   /** From this length on, making a string of stored bytes and comparing that is faster than a loop. */
   keyRunBytes: 128,
-  /** The rows of so many keys are fetched and hashed together. */
+  /** The Hash RPC prefetches and hashes keys in batches of this size. */
   hashRunKeys: 64,
-  /** A sort reads fewer values in any order, and merges them at once. */
+  /** Below this many values, a sort by value skips ordering its disk reads, and uses a merge sort instead of a radix sort. */
   radixSortValues: 64,
   /** Shorter parts of values are compared in a loop, longer ones by the runtime. */
   valueLoopBytes: 64,
   /** A page of changes ends with the change that reaches this size. */
   pageBytes: 1024 * 1024,
-  /** A page looks at so many changes of other keys at most, so that it is ready within a second. */
+  /** A history page skips at most this many unrelated changes, so that it is ready within a second. */
   pageSkippedChanges: 200_000,
-  /** A range with at most so many keys is read along their versions, however long the history is. */
+  /** A history query for at most this many keys walks their version chains instead of scanning the history. */
   pageChainKeys: 256,
-  /** The limit for the names in an answer about sizes. The first child may have more. */
+  /** The total size of the child names in a `raftkv du` response. The first child may exceed it. */
   childNameBytes: 1024 * 1024,
-  /** A batch of the log feed ends at a mark, so this is about its size. */
+  /** The approximate size of a batch in the log feed. */
   feedMarkBytes: 512 * 1024,
-  /** A deletion postpones its records if they fill this share of a segment. */
+  /** A range deletion defers writing its records if they would fill this fraction of a segment. */
   postponedSegmentShare: 1 / 2,
 };
 
 export type Thresholds = Readonly<typeof thresholds>;
 
 /**
- * The sizes at which the store changes its method. Unlike StoreTuning, they are the same for all stores of a process. A member never
+ * The sizes at which the store switches algorithms. Unlike StoreTuning, they are the same for all stores of a process. A member never
  * changes them.
  */
 export const THRESHOLDS: Thresholds = thresholds;

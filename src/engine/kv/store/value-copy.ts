@@ -1,4 +1,4 @@
-/** Finds a value by its name, for the repair of a damaged copy. */
+/** Looks up a value by key, revision and checksum, to repair another member's damaged copy. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
@@ -26,7 +26,7 @@ export function copyOf(
   }
 }
 
-/** Unlike `at`, also finds a version that another one of the same revision has replaced. */
+/** Finds a version by revision and checksum, even if a later write in the same revision has replaced it. */
 function versionWith(
   store: RevisionStore,
   key: ByteString,

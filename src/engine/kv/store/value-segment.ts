@@ -61,12 +61,12 @@ export function readRecordHead(bytes: Buffer, at: number): RecordHead {
   };
 }
 
-/** Returns the field of the record at `at`. */
+/** Returns the key length of the record at offset `at`. */
 export function readKeyLength(bytes: Buffer, at: number): number {
   return bytes.readUInt32LE(at + 40);
 }
 
-/** Returns an integer where it is one: a double slows down everything that gets it. */
+/** Reads a float64, and returns it as an int32 if it fits, because the JIT generates slower code for doubles. */
 function readNumber(bytes: Buffer, at: number): number {
   const value = bytes.readDoubleLE(at);
   return (value | 0) === value ? value | 0 : value;
@@ -74,17 +74,17 @@ function readNumber(bytes: Buffer, at: number): number {
 
 export interface FileSum {
   readonly size: number;
-  /** CRC-32. */
+  /** The CRC-32 of the file. */
   readonly checksum: number;
 }
 
-/** What a checkpoint says of a segment. */
+/** The description of a segment in a checkpoint. */
 export interface SegmentInfo {
   readonly isBase: boolean;
   readonly records: number;
   readonly keys: FileSum;
   readonly values: FileSum;
-  /** A bit for each record, the lowest first. */
+  /** A bitmap of the dead records, least significant bit first. */
   readonly dead: Buffer;
 }
 
@@ -94,7 +94,7 @@ export const SEGMENT_PARTS: readonly SegmentPart[] = ["keys", "values"];
 
 export interface SegmentDamage {
   readonly part: SegmentPart;
-  /** Names the file. */
+  /** The error message, which names the damaged file. */
   readonly why: string;
 }
 
@@ -102,15 +102,15 @@ export class ValueSegment {
   readonly isBase: boolean;
   readonly keys: Spool;
   readonly values: Spool;
-  /** Nothing more is appended. */
+  /** Whether the segment is closed for appends. */
   isSealed: boolean;
-  /** null: none is known. A damaged segment is collected first. */
+  /** The first damage found, or null. Damaged segments are garbage-collected first. */
   damage: SegmentDamage | null = null;
-  /** Whether a collection has moved the remains of a value, for lack of a copy. */
+  /** Whether garbage collection moved a value out unrepaired, because no member had a copy. */
   hasLostValues = false;
   /** The damaged values of the store that has this segment. */
   damaged: DamagedValues | null = null;
-  /** Of its last change; 0 in a base segment. */
+  /** The revision of the segment's last change, or 0 in a base segment. */
   lastRevision: Revision = 0;
   /** The version of each record, or NO_VERSION for a dead one. */
   #ids: Uint32Array;
@@ -119,7 +119,7 @@ export class ValueSegment {
   #liveBytes = 0;
   #holds = 0;
 
-  /** With `info`, it is one whose files exist. Its records must then be added again. */
+  /** Pass `info` to open a segment whose files exist. The caller must then `add` each of its records. */
   constructor(isBase: boolean, info: SegmentInfo | null = null) {
     this.isBase = isBase;
     this.isSealed = info !== null;
@@ -168,7 +168,7 @@ export class ValueSegment {
     this.#liveBytes -= bytes;
   }
 
-  /** Keeps the files open, also after a collection, until the returned function is called. That can be called twice. */
+  /** Keeps the files open, even after garbage collection, until the returned idempotent function is called. */
   hold(): () => void {
     let isHeld = true;
     this.#holds += 1;

@@ -4,22 +4,22 @@ import { complete, type Steps } from "../steps.ts";
 import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-/** What a response shows of its versions. */
+/** Which fields of each version a response includes. */
 export type Shown = "all" | "keysAndLeases" | "keys";
 
-/** The rows of a long list are fetched so many at a time: a power of 2. */
+/** The number of rows prefetched at a time in a long list. It must be a power of 2. */
 const PREFETCHED = 32;
 
-/** Long lists are typed. An array takes twice the memory, and leaves several times as much garbage while it grows. */
+/** Long lists use a typed array, because a plain array takes twice the memory and leaves much more garbage as it grows. */
 export type VersionIds = VersionId[] | Uint32Array;
 
-/** Versions that were counted, and are still to be found. */
+/** A lazy list: its length is known, but `search` has yet to look up the versions. */
 interface Postponed {
   readonly length: number;
   readonly search: () => Steps<VersionList>;
 }
 
-/** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
+/** The live versions in a result, stored as ids. They are readable until the turn ends, or longer under a pin. */
 export class VersionList {
   readonly shown: Shown;
   readonly #store: StoreReader;
@@ -37,7 +37,7 @@ export class VersionList {
     return this.#content.length;
   }
 
-  /** Finds postponed versions in steps. Otherwise the first read finds them at once. */
+  /** Resolves a lazy list in steps. Otherwise the first read resolves it synchronously. */
   *find(): Steps<void> {
     if (!("search" in this.#content)) return;
     const found = yield* this.#content.search();
@@ -54,7 +54,7 @@ export class VersionList {
     return this.#store.live(this.#ids[position] as VersionId);
   }
 
-  /** As `at`, but the next call overwrites the result. */
+  /** Returns a reusable view of the version at `position`. The next call overwrites it. */
   view(position: number): ShownVersion {
     const view = (this.#view ??= this.#store.newView());
     const start = position & -PREFETCHED;
@@ -65,13 +65,13 @@ export class VersionList {
     return view.show(this.#ids[position] as VersionId);
   }
 
-  /** Returns whether no value is longer. */
+  /** Returns whether all values have at most `byteLength` bytes. */
   haveValuesUpTo(byteLength: number): boolean {
     for (const id of this.#ids) if (this.#store.numberOf(id, "valueLength") > byteLength) return false;
     return true;
   }
 
-  /** Throws DamagedValue if a value that is shown is known to be damaged. */
+  /** Throws DamagedValue if the response would include a value that is known to be damaged. */
   checkKnown(): void {
     if (this.shown === "all") for (const id of this.#ids) this.#store.checkKnown(id);
   }

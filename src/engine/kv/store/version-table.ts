@@ -8,7 +8,7 @@ export type VersionId = number;
 
 export const NO_VERSION: VersionId = 0;
 
-/** Fields of 64 bits. MOD is 0 in a free row, and VERSION in a deletion. */
+/** The 64-bit fields of a row: mod revision (0 in a free row), create revision, and version (0 in a deletion). */
 export const MOD = 0;
 export const CREATE = 1;
 export const VERSION = 2;
@@ -16,18 +16,18 @@ type WideField = typeof MOD | typeof CREATE | typeof VERSION;
 
 const LEASE_LOW = 6;
 const LEASE_HIGH = 7;
-/** A KeyRef. */
+/** The field that holds the key's KeyRef. */
 export const KEY = 8;
-/** The version of the key before this one. In a free row: the next free one. */
+/** The field that links to the key's previous version. In a free row, it links to the next free row. */
 export const FORMER = 9;
 /** The handle of the segment that has the record, and the record's number there. */
 export const SEGMENT = 10;
 export const RECORD = 11;
-/** Of the value, in the segment. */
+/** The fields for the value's offset in its segment, its length and its CRC-32. */
 export const OFFSET = 12;
 export const LENGTH = 13;
 export const CHECKSUM = 14;
-/** Orders the changes of one revision. */
+/** The field for the low 32 bits of the change number, which orders the changes of one revision. */
 export const ORDINAL = 15;
 type Field = 6 | 7 | 8 | 9 | 10 | 11 | 12 | 13 | 14 | 15;
 
@@ -35,11 +35,11 @@ export const ROW_BYTES = 64;
 const PAGE_BITS = 10;
 const PAGE_MASK = (1 << PAGE_BITS) - 1;
 
-/** Takes the results of `touch`. The compiler would drop reads whose result is not used. */
+/** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
 export const sink: Int32Array = new Int32Array(1);
 
 export class VersionTable {
-  /** Two views of the same pages. */
+  /** 64-bit and 32-bit views of the same pages. */
   readonly #wide: Float64Array[] = [];
   readonly #narrow: Uint32Array[] = [];
   #end: VersionId = 1;
@@ -50,7 +50,7 @@ export class VersionTable {
     return this.#count;
   }
 
-  /** The caller must set all fields. */
+  /** Allocates an uninitialized row. The caller must set all fields. */
   allocate(): VersionId {
     this.#count += 1;
     const id = this.#free === NO_VERSION ? this.#end++ : this.#free;
@@ -76,7 +76,7 @@ export class VersionTable {
     return id;
   }
 
-  /** Returns the row of a record that is no version of a key. `emptyKey` refers to the key "". */
+  /** Allocates a row for an internal record, such as a block of stamps. `emptyKey` refers to the key "". */
   allocateKeyless(emptyKey: number, modRevision: number, version: number): VersionId {
     const id = this.allocate();
     this.setWide(id, MOD, modRevision);
@@ -105,7 +105,7 @@ export class VersionTable {
 
   wide(id: VersionId, field: WideField): number {
     const value = (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] as number;
-    // As an integer where it is one: a double slows down everything that gets it.
+    // Return an int32 if the value fits, because the JIT generates slower code for doubles.
     return value <= 0x7fffffff ? value | 0 : value;
   }
 
@@ -113,7 +113,7 @@ export class VersionTable {
     (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
   }
 
-  /** Has the CPU fetch a row. The result means nothing. */
+  /** Prefetches a row into the CPU cache. The result only keeps the read from being optimized away. */
   touch(id: VersionId): number {
     return this.get(id, LEASE_HIGH) ^ this.get(id, LENGTH);
   }

@@ -10,7 +10,10 @@ export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueC
   readonly key: ByteString | ByteRange;
 }
 
-/** Shows one version after the other. An object and a string for each would take a third of the time of a long response. */
+/**
+ * A reusable view of one version at a time. Allocating an object and a string for each would take a third of a long
+ * response's time.
+ */
 export class VersionView implements ShownVersion {
   readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };
   createRevision: Revision = 0;
@@ -40,7 +43,7 @@ export class VersionView implements ShownVersion {
     return this;
   }
 
-  /** Has the CPU fetch the rows and keys of some versions. If they are scattered, short loops wait for all of them at once. */
+  /** Prefetches the rows and keys of some versions. Tight loops let the CPU overlap the cache misses. */
   prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;

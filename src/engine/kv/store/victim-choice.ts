@@ -2,24 +2,24 @@ import type { Revision } from "../key-version.ts";
 import type { StoreTuning } from "./tuning.ts";
 import type { ValueSegment } from "./value-segment.ts";
 
-/** A segment is collected when this much of it is dead. So segments take at most 1.5 times their live bytes. */
+/** A segment is garbage-collected when this fraction of it is dead, so segments take at most 1.5 times their live bytes. */
 const DEAD_SHARE = 1 / 3;
-/** Each start begins new segments. When so many are small, they are merged. */
+/** Each restart opens new segments. Small ones are merged when there are more than this many. */
 const MAX_SMALL_SEGMENTS = 8;
 /**
- * The oldest changes of the history will die soon, too. So their segment is collected only if its dead records take this share of
- * all live bytes.
+ * A segment that still holds history is collected only if its dead bytes reach this fraction of the store's live bytes,
+ * because compaction will soon discard the rest of it too.
  */
 const HISTORY_DEAD_SHARE = 1 / 16;
 
-/** The segment that is being collected. */
+/** The segment that is being garbage-collected. */
 export interface Victim {
   readonly handle: number;
-  /** The next one to be moved. */
+  /** The number of the next record to move. */
   record: number;
-  /** The handle of the segment that gets its changes; -1 before the first. */
+  /** The handle of the segment that receives the victim's changes, or -1 until one is moved. */
   heir: number;
-  /** How many of its values were replaced by copies. */
+  /** How many damaged values were replaced by intact copies. */
   mended: number;
 }
 

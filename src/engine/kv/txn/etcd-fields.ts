@@ -1,6 +1,6 @@
 /**
  * The field numbers of the messages in proto/etcd whose codecs are written by hand, because every read, write, event or renewal passes
- * them. Each constant has the name of its message, and a test compares it with that.
+ * them. Each constant has the name of its message, and a test checks it against the .proto file.
  */
 
 /** The field `header` of every response. */

@@ -1,4 +1,7 @@
-/** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
+/**
+ * Executes a range request with etcd's semantics for count, revision filters, order and limit. A page in key order
+ * visits only its own keys.
+ */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import { positionOfLowest, positionsByNumber } from "../sorting.ts";
@@ -18,8 +21,8 @@ export function revisionRefusal(
 }
 
 /**
- * Reads a range that can have only one key; null: it can have more. `present`: the revision that the result names, and that is
- * read unless the operation names one.
+ * Reads a single-key range, and returns null for any other range. `present` is the revision for the response header,
+ * and is the one read unless the operation specifies another.
  */
 export function readKey(
   store: StoreReader,
@@ -34,7 +37,7 @@ export function readKey(
   return { kind: "range", revision: present, versions, more: false, count: Number(id !== null) };
 }
 
-/** As `readKey`, for any range. Between the steps, the revision that is read must be pinned. */
+/** Reads any range, in steps. The caller must pin the revision between steps. */
 export function* readRange(
   store: StoreReader,
   operation: RangeOperation,
@@ -45,7 +48,7 @@ export function* readRange(
   if (single !== null) return single;
   const { range, limit, countOnly, order, sortBy } = operation;
   const revision = operation.revision > 0 ? operation.revision : present;
-  // One more than the limit shows that there are more.
+  // Fetch one key beyond the limit, to compute the `more` flag.
   const enough = limit > 0 && isCutInKeyOrder(operation) ? limit + 1 : Infinity;
   let ids = countOnly ? [] : yield* findIds(store, operation, revision, enough, pace);
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
@@ -68,7 +71,7 @@ export function* readRange(
   return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
 }
 
-/** Returns the first `enough` versions within the bounds. */
+/** Returns up to `enough` versions that pass the revision filters. */
 function* findIds(
   store: StoreReader,
   operation: RangeOperation,
@@ -99,14 +102,14 @@ function* findIds(
 /** Returns whether the result is probably long, and the number of its keys is known without finding them. */
 export function isWorthPostponing(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
-  // A sort takes much memory. Entries sort one at a time, and their answers would all sort at once.
+  // Sorts are not deferred: each needs much memory, and deferred ones could all run at the same time.
   if (countOnly || sortBy !== "key" || hasBounds(operation)) return false;
   return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
 }
 
 /**
- * Returns what `readRange` does, but only counts the keys. They are found when the result is read. So that costs nothing at members that
- * do not answer the client, or after a restart, and later entries do not wait for it.
+ * Returns a lazy range result, which only counts the keys until it is read. Followers and log replay never read it, and
+ * later entries do not wait for it.
  */
 export function* postponedRange(
   store: StoreReader,
@@ -134,7 +137,7 @@ function isCutInKeyOrder(operation: RangeOperation): boolean {
 }
 
 function listOf(store: StoreReader, ids: VersionIds, operation: RangeOperation): VersionList {
-  // etcd leaves out the leases only if it does not need the values for the order.
+  // With `keys_only`, etcd also omits leases, unless it sorts by value.
   const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
   return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
 }

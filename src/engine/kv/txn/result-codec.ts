@@ -18,7 +18,7 @@ import {
 import { OPERATION } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
-/** The single keys of a transaction with more operations are read like a list. */
+/** A transaction with more operations than this uses read-ahead even for single keys. */
 const MAX_ALONE = 16;
 
 const writer = new MessageWriter();
@@ -30,7 +30,7 @@ export function encodeResult(result: OperationResult): Buffer {
   return writer.toBuffer(0);
 }
 
-/** Writes what `encodeResult` returns. `isAlone`: no values of other results are read. */
+/** Writes etcd's response without its header. `isAlone` disables read-ahead for single keys. */
 export function writeResult(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {
     case "put":
@@ -55,7 +55,7 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
   }
 }
 
-/** Writes a result within that of a transaction. */
+/** Writes one result of a transaction as a ResponseOp. */
 export function writeResponseOp(out: MessageWriter, result: OperationResult, isAlone: boolean): void {
   const before = out.byteLength;
   writeResult(out, result, isAlone);
@@ -67,7 +67,7 @@ export function writeResponseOp(out: MessageWriter, result: OperationResult, isA
   out.beginField(TXN_RESPONSE.responses, before);
 }
 
-/** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no value. */
+/** Encodes a result as a string. Returns null, without reading any value, if it would exceed `maxBytes`. */
 export function encodeShortResult(result: OperationResult, maxBytes: number): ByteString | null {
   if (resultBytes(result, maxBytes) > maxBytes) return null;
   writer.clear();
@@ -86,14 +86,14 @@ export function resultBytes(result: OperationResult, maxBytes: number): number {
   let bytes = result.kind === "put" ? 0 : numberBytes(result.count);
   if (result.kind === "range") bytes += numberBytes(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
-  // Each version takes more than a byte. So a long list that is postponed need not be found.
+  // Each version takes more than a byte, so a long lazy list exceeds the limit without being resolved.
   if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
     bytes += versionBytes(list.view(at), list.shown);
   return bytes;
 }
 
-/** As `resultBytes`, for a result within that of a transaction. */
+/** Returns the encoded size of a ResponseOp, or some number above `maxBytes`. */
 export function responseOpBytes(result: OperationResult, maxBytes: number): number {
   const header = fieldBytes(result.kind === "transaction" ? 0 : numberBytes(result.revision));
   return fieldBytes(fieldBytes(header + resultBytes(result, maxBytes)));
@@ -183,7 +183,7 @@ function numberBytes(value: number): number {
 }
 
 function leaseBytes(lease: LeaseId): number {
-  // A conversion would round the ids just below a limit up to it.
+  // Compare as bigints, because Number() could round an id up across a varint size boundary.
   if (lease >= 0x100_0000_0000_0000n) return 10;
   return lease >= 0x2_0000_0000_0000n ? 9 : numberBytes(Number(lease));
 }

@@ -2,7 +2,7 @@
  * Decodes and encodes the requests of etcd's service KV (proto/etcd/kv.proto). The log contains a request as its client sent
  * it, and every server computes the answer.
  *
- * What etcd refuses whatever the store contains is refused here, in the same order and with the same texts, on which its
+ * Invalid requests are rejected as etcd rejects them, in the same order and with the same texts, on which its
  * clients depend.
  */
 import { unreachable } from "../../../base/assert.ts";
@@ -34,13 +34,13 @@ const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision
 const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 const COMPARED = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
-/** The operand of a Compare is in this field, or one after it: one for each of COMPARED. */
+/** The first operand field of a Compare. The others follow in the order of the compare targets. */
 const OPERAND = COMPARE.version;
 
-/** As the end of a range: all keys from its start on. */
+/** etcd's `range_end` for "all keys from the start key on". */
 const TO_THE_END = "\0";
 
-/** A longer value is not copied into a string. */
+/** Values longer than this stay views of the request, instead of being copied into a string. */
 const MAX_STRING_BYTES = 64;
 
 const writer = new MessageWriter();
@@ -167,10 +167,7 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
   return { kind: "delete", range: rangeOf(required(key), rangeEnd), wantsFormer };
 }
 
-/**
- * Decodes a TxnRequest. A transaction within another one may have as many operations as its parent leaves, which also limits
- * how deep they can be.
- */
+/** Decodes a TxnRequest. A nested transaction gets what its parent leaves of the operation limit, which also bounds the depth. */
 export function decodeTransaction(
   cursor: MessageCursor,
   maxOperations = MAX_OPERATIONS,
@@ -221,7 +218,7 @@ function decodeComparison(cursor: MessageCursor): Comparison {
   const range = rangeOf(required(key), rangeEnd);
   const field = COMPARED[target];
   const comparedWith = RELATIONS[relation];
-  // etcd takes an unknown comparison for true.
+  // Reject an unknown comparison, unlike etcd, which treats it as true.
   if (field === undefined || comparedWith === undefined) throw invalid("unknown comparison in txn request");
   return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
 }

@@ -37,9 +37,9 @@ export interface Run {
   /** Absent for a transaction that only reads. */
   readonly writer?: StoreWriter;
   readonly pace: Pace;
-  /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
+  /** The revision to read at. It is pinned for a read-only transaction, and Infinity while a log entry is applied. */
   readonly revision: Revision;
-  /** null: the limit of release 0.1 applies. */
+  /** The maximum number of keys in the result. If null, release 0.1's size limit applies. */
   readonly maxResultKeys: number | null;
 }
 
@@ -47,7 +47,7 @@ export type TransactionOutcome =
   | { readonly kind: "done"; readonly result: TransactionResult }
   | { readonly kind: "refused"; readonly why: TransactionRefusal };
 
-/** A transaction of which only the operations of one branch are left. */
+/** A transaction whose comparisons are evaluated, reduced to the chosen branch. */
 interface Decided {
   readonly kind: "decided";
   readonly succeeded: boolean;
@@ -57,7 +57,7 @@ interface Decided {
 type Single = Exclude<Operation, Transaction>;
 type DecidedOperation = Single | Decided;
 
-/** The changes belong to the next revision. The caller must `commit` them. */
+/** Runs a transaction. Its changes go into the next revision, and the caller must `commit` them. */
 export function* runTransaction(run: Run, transaction: Transaction): Steps<TransactionOutcome> {
   const { store, maxResultKeys } = run;
   const decided = yield* decide(run, transaction);
@@ -137,7 +137,7 @@ function* isTrueOfRange(run: Run, comparison: Comparison): Steps<boolean> {
   return !isEmpty || matches(null, comparison);
 }
 
-/** The length and the checksum of a lost value still tell whether the operand is that value. */
+/** Compares a value, waiting for its repair if needed. For a lost value, a write decides equality by length and checksum. */
 function* matchesValue(run: Run, version: LiveVersion | null, comparison: Comparison): Steps<boolean> {
   const { relation, operand } = comparison;
   for (;;) {
@@ -155,14 +155,14 @@ function* matchesValue(run: Run, version: LiveVersion | null, comparison: Compar
   }
 }
 
-/** For `catch`. An entry waits even for a lost value: any other outcome could differ from that at another member. */
+/** Returns the damaged value to wait for, or rethrows. A log entry waits even for a lost value, or members could diverge. */
 function awaitedBy({ writer }: Run, error: unknown): DamagedValue {
   if (error instanceof DamagedValue && (error.mayArrive || (writer !== undefined && error.hasNoCopy)))
     return error;
   throw error;
 }
 
-/** Returns what a comparison counts, in keys. */
+/** Returns the cost of a comparison for the step budget, in keys. */
 function costOf(version: LiveVersion | null, { field }: Comparison): number {
   return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
 }
@@ -235,7 +235,7 @@ function* resultKeys({ store, revision, pace }: Run, operations: readonly Single
   return sum;
 }
 
-/** `all`: the operations of the whole transaction. */
+/** Executes the chosen branch. `all` lists the operations of the outermost transaction, flattened. */
 function* perform(
   run: Run,
   { succeeded, operations }: Decided,
@@ -248,7 +248,7 @@ function* perform(
     else if (operation.kind === "put") {
       const value = operation.value ?? (yield* keptValue(store, operation));
       results.push(put(store, writerOf(run), operation, value));
-      // The size of a request does not limit the values that it keeps. Their copies are written between the steps.
+      // Puts with `ignore_value` can copy far more data than the request holds, so yield to let storage write it.
       if (operation.value === null && pace.spend(value.length / BYTES_PER_KEY)) yield;
     } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
@@ -276,7 +276,7 @@ function* perform(
   return { kind: "transaction", succeeded, results };
 }
 
-/** An entry postpones a long range if the revision that it reads is final. */
+/** Reads a range. While applying an entry, a long range is read lazily if no later operation can change its revision. */
 function rangeOf(
   { store, writer, pace }: Run,
   operation: RangeOperation,
@@ -302,7 +302,8 @@ function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationRes
       return yield* readRange(run.store, operation, writerOf(run).reachedRevision, run.pace);
     } catch (error) {
       if (error instanceof DamagedValue && error.isGivenUp) {
-        // The order changes only the answer. This result has the lost value, so no answer is made of it.
+        // Skip the sort, which affects only the response. The response fails anyway, because it includes the lost
+        // value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
         return yield* readRange(run.store, unsorted, writerOf(run).reachedRevision, run.pace);
       }
@@ -311,7 +312,7 @@ function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationRes
   }
 }
 
-/** Returns the value for a put that keeps it. A lost one stays lost, and an unreadable one is waited for. */
+/** Returns the current value for a put with `ignore_value`. Waits for a damaged value, unless it is lost for good. */
 function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
   for (;;) {
     const version = store.at(key, Infinity);

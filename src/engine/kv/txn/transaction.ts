@@ -9,7 +9,7 @@ import type { VersionList } from "../store/version-list.ts";
 
 export interface Transaction {
   readonly kind: "transaction";
-  /** If all are true, `success` is done, otherwise `failure`. */
+  /** The conditions. If all hold, `success` runs, otherwise `failure`. */
   readonly compare: readonly Comparison[];
   readonly success: readonly Operation[];
   readonly failure: readonly Operation[];
@@ -24,11 +24,11 @@ export function isTransaction({ kind }: Operation): boolean {
 export interface PutOperation {
   readonly kind: "put";
   readonly key: ByteString;
-  /** null: the key keeps its value. A long one stays in the message that has brought it. */
+  /** The new value, or null to keep the current one. A long value is a view of the request's bytes. */
   readonly value: ByteString | ByteRange | null;
-  /** null: the key keeps its lease. */
+  /** The new lease, or null to keep the current one. */
   readonly lease: LeaseId | null;
-  /** Whether the result contains the version before. */
+  /** Whether the result includes the previous version (etcd's `prev_kv`). */
   readonly wantsFormer: boolean;
 }
 
@@ -42,9 +42,9 @@ export interface DeleteOperation {
 export interface RangeOperation {
   readonly kind: "range";
   readonly range: KeyRange;
-  /** 0: the present one. */
+  /** The revision to read at, or 0 for the current one. */
   readonly revision: Revision;
-  /** 0: no limit. */
+  /** The maximum number of keys, or 0 for no limit. */
   readonly limit: number;
   readonly order: SortOrder;
   readonly sortBy: VersionField;
@@ -53,7 +53,7 @@ export interface RangeOperation {
   readonly serializable: boolean;
   /** The result has no values. */
   readonly keysOnly: boolean;
-  /** 0 stands for no bound. */
+  /** Filters on the mod and create revisions. 0 disables a filter. */
   readonly minModRevision: Revision;
   readonly maxModRevision: Revision;
   readonly minCreateRevision: Revision;
@@ -63,7 +63,7 @@ export interface RangeOperation {
 export type SortOrder = "none" | "ascending" | "descending";
 export type VersionField = "key" | "version" | "createRevision" | "modRevision" | "value";
 
-/** Compares a field of every key of the range. A missing key has the numbers 0, and no value: comparing that is false. */
+/** Compares a field of every key in the range. For a missing key, numeric fields are 0 and value comparisons are false. */
 export interface Comparison {
   readonly range: KeyRange;
   readonly field: "version" | "createRevision" | "modRevision" | "value" | "lease";
@@ -71,7 +71,7 @@ export interface Comparison {
   readonly operand: number | bigint | ByteString | ByteRange;
 }
 
-/** Which revision the transaction had reached after the operation: the next one as soon as it has changed something. */
+/** The revision in an operation's response header. It advances with the transaction's first change. */
 interface Reached {
   readonly revision: Revision;
 }
@@ -80,23 +80,23 @@ export type OperationResult = PutResult | DeleteResult | RangeResult | Transacti
 
 export interface PutResult extends Reached {
   readonly kind: "put";
-  /** Empty if there was none, or if it was not asked for. */
+  /** The previous version, if there was one and it was requested. */
   readonly former: VersionList;
 }
 
 export interface DeleteResult extends Reached {
   readonly kind: "delete";
   readonly count: number;
-  /** Empty if they were not asked for. */
+  /** The deleted versions, if they were requested. */
   readonly former: VersionList;
 }
 
 export interface RangeResult extends Reached {
   readonly kind: "range";
   readonly versions: VersionList;
-  /** Whether the limit has cut off some. */
+  /** Whether the limit has truncated the result. */
   readonly more: boolean;
-  /** Of all keys of the range, regardless of the limit and of the bounds. */
+  /** The number of keys in the range, ignoring the limit and the revision filters. */
   readonly count: number;
 }
 
@@ -115,5 +115,5 @@ export type TransactionRefusal =
   /** A range asks for a revision that was compacted, or is in the future. */
   | "compacted"
   | "futureRevision"
-  /** Its ranges have so much content that the servers would run out of memory. */
+  /** The result would be so large that servers could run out of memory. */
   | "resultTooLarge";

@@ -1,8 +1,10 @@
 /**
- * Sorts versions by their values, which are on disk and may not fit into memory. Each value is read and compared with one of them, the
- * pivot. Memory keeps a summary: the side of the pivot that the value is on, how many first bytes they share, and its next 24 bytes.
- * Summaries have the order of their values. Values with equal summaries are sorted again, with a pivot of their own. So most values
- * are read once, however long their common beginning is.
+ * Sorts versions by their values, which are on disk and may not fit into memory. Each value is compared with one pivot
+ * value, and only a summary is kept: its side of the pivot, the length of their common prefix, and its next 24 bytes.
+ * Summaries sort like their values. Ties are sorted again with a new pivot, so most values are read once, however long
+ * their common prefix is.
+ *
+ * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
 import { awaitable, patiently } from "../damaged-values.ts";
 import { positionsByNumber, sortedInSteps } from "../sorting.ts";
@@ -11,7 +13,7 @@ import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
-/** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */
+/** A summary has 8 words: the rank relative to the pivot, the next 24 bytes, and their count (25 if the value is longer). */
 const WORDS = 8;
 const NEXT_BYTES = 4 * (WORDS - 2);
 const GOES_ON = NEXT_BYTES + 1;
@@ -47,7 +49,7 @@ export function* sortByValue(
   }
 }
 
-/** Returns the positions of summaries. At least the first `count` are in order, and all that equal one of those. */
+/** Returns the positions of the summaries, with at least the first `count` and their ties in sorted order. */
 function* positionsOf(
   summaries: Int32Array,
   direction: number,
@@ -108,7 +110,7 @@ function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<In
 function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
   const shared = sharedBytes(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
-  // On both sides, a value is the nearer to the pivot the more they share.
+  // The longer its common prefix with the pivot, the closer a value ranks to it, on either side.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
   for (let n = 0, word = 0; n < NEXT_BYTES; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);

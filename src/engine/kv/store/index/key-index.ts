@@ -1,6 +1,7 @@
 /**
- * The keys in order, each with its latest version, which may be a deletion. It is a list of leaves of up to 128 keys. Each leaf
- * knows how many of its keys exist, so a range is counted without visiting it, and when it was last changed, so a quiet one is skipped.
+ * The sorted in-memory index from each key to its latest version, which may be a deletion. It is a list of leaves of up
+ * to 128 keys. Each leaf records its live key count and newest revision, so counting a range and skipping unchanged
+ * leaves are cheap.
  */
 import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
@@ -14,7 +15,7 @@ const LEAF_KEYS = 1 << LEAF_BITS;
 const SLOT_MASK = 2 * LEAF_KEYS - 1;
 const NEAR_KEYS = 2;
 
-/** The number of a leaf, and a slot in it or behind its last. Valid until a key is inserted or removed. */
+/** A position in the index: a leaf number and a slot, possibly one past the end. Valid until a key is inserted or removed. */
 export type Place = number;
 
 export class KeyIndex {
@@ -24,18 +25,18 @@ export class KeyIndex {
   readonly #versions: VersionTable;
   /** Pairs of a KeyRef and a VersionId. */
   readonly #leaves: Uint32Array[] = [new Uint32Array(2 * LEAF_KEYS)];
-  /** A table of their own keeps the bounds close together, and so in the CPU's cache. */
+  /** The leaves' lower bounds have a separate table, which keeps them together in the CPU cache. */
   readonly #boundKeys = new KeyTable();
-  /** No key of a leaf is before its bound, and all keys of the leaf before it are. That of the first leaf is never read. */
+  /** The inclusive lower bound of each leaf's keys. The first leaf's bound is never read. */
   readonly #bounds: KeyRef[] = [0];
   readonly #sizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
-  /** No version in a leaf is newer. */
+  /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #changedAt: Revision[] = [0];
   readonly #hints = new PlaceHints();
   /** Whether the last `seek` has found its key. */
   #isExact = false;
-  /** The last `seek`, while its place is valid: a transaction compares a key, and then sets it. */
+  /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #soughtKey: ByteString | null = null;
   #soughtPlace: Place = 0;
 
@@ -76,7 +77,8 @@ export class KeyIndex {
   #search(key: ByteString): Place {
     const bounds = this.#bounds;
     let number = 0;
-    // What the key shares with its neighbours on both sides, all keys between them have, too.
+    // Comparisons skip the prefix that the key shares with both search bounds, because all keys between them share it
+    // too.
     let sharedBelow = 0;
     let sharedAbove = 0;
     for (let end = bounds.length; end - number > 1;) {
@@ -119,7 +121,7 @@ export class KeyIndex {
     return this.#isExact ? this.latestAt(place) : NO_VERSION;
   }
 
-  /** A key must be at `place`. */
+  /** Returns the latest version of the key at `place`, which must be occupied. */
   latestAt(place: Place): VersionId {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
   }
@@ -156,7 +158,7 @@ export class KeyIndex {
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
-  /** Fills an empty index with pairs of a key and its latest version, in the order of the keys. Each leaf keeps room for more. */
+  /** Fills an empty index with pairs of a key and its latest version, in the order of the keys. Each leaf keeps free slots. */
   fill(pairs: Uint32Array): void {
     const leafKeys = Math.floor((3 / 4) * this.leafKeys);
     this.#soughtKey = null;
@@ -243,7 +245,7 @@ export class KeyIndex {
     return [first, this.seek(end)];
   }
 
-  /** Counts only within the leaf, from the slot `first` on. */
+  /** Counts the live keys in one leaf, from slot `first` up to `place`. */
   #liveBefore(place: Place, first = 0): number {
     const leaf = this.#leaves[leafOf(place)] as Uint32Array;
     let live = 0;

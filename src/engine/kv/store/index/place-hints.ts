@@ -2,15 +2,18 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
 const MIN_SLOTS = 256;
-/** They take 512 KiB. */
+/** Caps the hint table at 512 KiB. */
 const MAX_SLOTS = 65_536;
 
-/** Where keys were found last. A hint costs a few reads from memory, and a search dozens. It may be old, or of another key. */
+/**
+ * Caches the index position of recently found keys, which saves a binary search. A hint may be stale or belong to
+ * another key, so the caller must verify it.
+ */
 export class PlaceHints {
-  /** Pairs of a hash and a place. */
+  /** Pairs of a key hash and an index position. */
   #slots = new Int32Array(2 * MIN_SLOTS);
 
-  /** Makes room for so many keys. That may drop all hints. */
+  /** Grows the table if it is too small for `keys` keys. Growing drops all hints. */
   fit(keys: number): void {
     const slots = this.#slots.length / 2;
     if (slots < Math.min(2 * keys, MAX_SLOTS)) this.#slots = new Int32Array(4 * slots);

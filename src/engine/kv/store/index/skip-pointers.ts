@@ -1,5 +1,5 @@
 /**
- * Finds old versions of keys that have very many. A reader that walks far along a chain notes every 16th version, and later readers
+ * Finds old versions of keys that have very many. A reader that walks far along a chain records a pointer to every 16th version, and later readers
  * start at the nearest one. So a put pays nothing, and only chains that are read take memory: about a byte for each version.
  */
 import { firstWhere } from "../../../../base/bisect.ts";
@@ -11,8 +11,8 @@ import { THRESHOLDS } from "../tuning.ts";
 export class SkipPointers {
   readonly #versions: VersionTable;
   /**
-   * Pairs of a revision and a version, the oldest first. A freed version can stay here: a reader uses only those after its revision,
-   * and they are not freed.
+   * For each key, pairs of a revision and a version id, oldest first. Pointers to freed versions are harmless: a reader
+   * follows only pointers newer than its own revision, and those versions are still allocated.
    */
   readonly #byKey = new Map<KeyRef, number[]>();
 

@@ -1,24 +1,24 @@
 /**
- * Collects the keys of a checkpoint in a hash table, and sorts them once at the end. That waits for memory far less often than a search
- * of the index for each record. But the sort cannot pause, so this is only for a member that is not serving yet.
+ * Collects the keys of a checkpoint in a hash table, and sorts them once at the end. That causes far fewer cache misses
+ * than an index search per record. The sort blocks the event loop, so it is used only before a member starts serving.
  */
 import type { KeyRef, KeyTable } from "../key-table.ts";
 import { sink, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
-/** Counts the keys in the order of their first records, from 1. */
+/** Numbers the keys from 1, in order of first appearance. */
 export type KeyNumber = number;
 
 const SLOTS_PER_RECORD = 1.5;
 
 export class UnsortedKeys {
-  /** By KeyNumber. The caller keeps `latest` up to date, which is NO_VERSION for a new key. */
+  /** Each key's reference and latest version, indexed by KeyNumber. The caller updates `latest`, which starts as NO_VERSION. */
   readonly refs: Uint32Array;
   readonly latest: Uint32Array;
   readonly #keys: KeyTable;
   readonly #seed: number;
-  /** 0, or a KeyNumber, with some bits of the key's hash above it. */
+  /** An open-addressing table. A slot is 0 if empty, or has a KeyNumber in its low bits and a hash tag in its high bits. */
   readonly #slots: Int32Array;
   readonly #numberMask: number;
   #count = 0;
@@ -42,7 +42,7 @@ export class UnsortedKeys {
     return Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
   }
 
-  /** Has the CPU fetch the slots of these hashes. A short loop waits for all of them at once. */
+  /** Prefetches the slots of these hashes. A tight loop lets the CPU overlap the cache misses. */
   prefetch(hashes: readonly number[]): void {
     let fetched = 0;
     for (const hash of hashes) fetched ^= this.#slots[this.#slotOf(hash)] as number;
@@ -90,12 +90,12 @@ export class UnsortedKeys {
   }
 
   /**
-   * Returns pairs that begin with the numbers of the keys, in their order. It sorts by the first 4 bytes in which keys differ, and then
-   * each run of equal ones by the next.
+   * Returns pairs whose first elements are the key numbers in key order. Sorts by the first 4 bytes in which keys
+   * differ, and then sorts each run of ties by the next 4.
    */
   #sorted(): Uint32Array {
     const count = this.#count;
-    // The runtime sorts numbers of 64 bits. Their low half is a KeyNumber, and their high half has the 4 bytes.
+    // Use the native 64-bit sort: the high half holds the 4 key bytes, and the low half the KeyNumber.
     const pairs = new BigUint64Array(count);
     const halves = new Uint32Array(pairs.buffer);
     for (let at = 0; at < count; at++) halves[2 * at] = at + 1;
@@ -116,7 +116,7 @@ export class UnsortedKeys {
     return halves;
   }
 
-  /** Has the CPU fetch the keys of a run. Overwrites the high halves. */
+  /** Prefetches the keys of a run into the CPU cache. Overwrites the high halves. */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
     for (let at = first; at < end; at++)
@@ -125,7 +125,7 @@ export class UnsortedKeys {
     sink[0] = fetched;
   }
 
-  /** Returns how many first bytes the keys of a run share: at least `known`. */
+  /** Returns the length of the common prefix of a run's keys, which is at least `known`. */
   #sharedBytes(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
     const one = this.refs[halves[2 * first] as KeyNumber] as KeyRef;
@@ -147,7 +147,7 @@ export class UnsortedKeys {
     return Math.max(shared, known);
   }
 
-  /** Keys go on with zeros after their end. When all have ended, they differ only in their lengths. */
+  /** Stores each key's 4 bytes at `depth`, zero-padded, as its sort word. If all keys end before that, stores their lengths. */
   #readWords(halves: Uint32Array, first: number, end: number, depth: number): void {
     const keys = this.#keys;
     let longest = 0;

@@ -1,10 +1,10 @@
 /**
- * Deletes keys, many at a time. Later writes wait for the deletion of a range, so it has short loops of its own: the code of a put is
- * compiled for values, and would have to be compiled again.
+ * Deletes keys in batches. A range deletion blocks later writes, so it has its own tight loops: sharing the code of
+ * puts would make the JIT recompile that code.
  *
- * A deletion that fills about a segment changes only the index while they wait. It reserves its place among the segments, and writes
- * its records afterwards. That is safe because the log has the entry until the next checkpoint, which needs all records first.
- * Between its commit and its last record, nothing is freed or collected.
+ * A deletion large enough to fill about a segment first updates only the index. It reserves a segment, and writes its
+ * records in the background. That is safe because the log keeps the entry until the next checkpoint, which waits for
+ * all records. Nothing is freed or garbage-collected between the commit and the last record.
  */
 import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
@@ -16,10 +16,10 @@ import { THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Pace, Steps } from "../../steps.ts";
 
-/** Gets the version that a deleted key had. */
+/** Called with the last live version of each deleted key. */
 type OnDeleted = (former: VersionId) => void;
 
-/** The changes from `next` up to `end` lack their records, which belong into the segment `handle`. */
+/** The deletions [`next`, `end`) whose records are yet to be written to the segment `handle`. */
 interface Unrecorded {
   next: ChangeNumber;
   end: ChangeNumber;
@@ -40,7 +40,7 @@ export class Deletions {
     return this.#unrecorded !== null;
   }
 
-  /** Deletes the keys at these places that exist. Returns their number. */
+  /** Deletes the live keys at these index positions. Returns how many there were. */
   remove(places: readonly Place[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
@@ -84,12 +84,12 @@ export class Deletions {
     return true;
   }
 
-  /** Adds the deletions to the index and the history. Until they have records, they name the segment `handle`. */
+  /** Adds deletions to the index and the history. They point to the segment `handle` until their records are written. */
   #link(places: readonly Place[], revision: Revision, handle: number, deleted: OnDeleted): void {
     const store = this.#store;
     const { index, versions, history } = store;
     let fetched = 0;
-    // Rows are scattered in memory. A short loop waits for all of them at once.
+    // Prefetch the scattered rows. A tight loop lets the CPU overlap the cache misses.
     for (let at = 0; at < places.length; at++) fetched ^= versions.touch(index.latestAt(places[at] as Place));
     sink[0] = fetched;
     for (let at = 0; at < places.length; at++) {
@@ -109,7 +109,7 @@ export class Deletions {
     }
   }
 
-  /** Returns the handle of the last segment that it has written to; `reserved` as for `appendRecords`. */
+  /** Writes deletion records. Returns the reserved segment in which to continue, or null if none was reserved. */
   #record(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
     for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
@@ -137,7 +137,7 @@ export class Deletions {
       writeDeletionHead(tail, at, revision, keyLength);
       keys.copy(key, tail, at + RECORD_HEAD_BYTES);
       segments.locate(id, segment, handle, segment.values.size);
-      // The record of the deletion, and that of the deleted version.
+      // The history grows by two records: the deletion and the deleted version.
       history.byteLength += 2 * (RECORD_HEAD_BYTES + keyLength);
     }
     segment.lastRevision = revision;

@@ -7,7 +7,7 @@ import type { WrittenStore } from "./written-store.ts";
 export class Reclaimer {
   readonly #store: WrittenStore;
   readonly #deletions: Deletions;
-  /** Changes before this one have no former version any more. */
+  /** For all changes before this number, the replaced version has been freed. */
   #released = 0;
 
   constructor(store: WrittenStore, deletions: Deletions) {
@@ -15,14 +15,14 @@ export class Reclaimer {
     this.#deletions = deletions;
   }
 
-  /** Whether `tidy` has not freed everything yet that is compacted. */
+  /** Whether some compacted versions have yet to be freed. */
   get isFreeing(): boolean {
     return this.#hasUnfreed(this.#store.compactedRevision);
   }
 
   /**
-   * Does a step of recording deletions, or else of freeing compacted versions, or else of collecting segments.
-   * Returns which; null if there is nothing to do. Throws DamagedValue only if this store is not repaired from other members.
+   * Runs one step of maintenance: writes deferred deletion records, frees compacted versions, or collects segments, in
+   * that priority. Returns what it did, or null. Throws DamagedValue only in a store without repair from other members.
    */
   tidy(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
     if (this.#deletions.recordSome()) return "recorded";
@@ -55,7 +55,7 @@ export class Reclaimer {
     for (; left > 0 && this.#released < history.end && history.revisionOf(this.#released) <= end; left--) {
       const id = history.idOf(this.#released++);
       const former = versions.get(id, FORMER);
-      // A version of the same revision is still in the history.
+      // Keep a replaced version of the same revision, because it is still part of the history.
       if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.freeFormer(id);
     }
     return true;
@@ -68,7 +68,7 @@ export class Reclaimer {
     this.#freeVersion(former);
   }
 
-  /** A deletion that a later version has replaced is freed with the change that has made that one. */
+  /** Frees a tombstone and its key. If the key was written again, the tombstone is freed with that later change instead. */
   #freeDeletion(id: VersionId): void {
     const key = this.#store.versions.get(id, KEY);
     const place = this.#store.index.seek(this.#store.keys.text(key));

@@ -63,7 +63,7 @@ export class StoreWriter {
     this.#store.counts.putBytes += key.length + value.length;
   }
 
-  /** Sets a key at revision 1, without history: frozen content sees it, too. As `put` once there are later revisions. */
+  /** Sets a key at revision 1 without history, so frozen views see it too. After revision 1, this is an ordinary put. */
   putBase(key: ByteString, value: ByteString): void {
     if (this.reachedRevision > 1) return this.put(key, value, NO_LEASE);
     const id = this.restore(
@@ -75,7 +75,7 @@ export class StoreWriter {
     this.#reclaimer.freeFormer(id);
   }
 
-  /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
+  /** Deletes a range in the next revision. Calls `deleted` with each key's last version. The caller must `commit`. */
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
     this.#store.counts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
@@ -89,7 +89,7 @@ export class StoreWriter {
     this.#deletions.endRange();
   }
 
-  /** As `deleteRange`, if the range is one key or has none. That costs less than a generator does. Otherwise returns false. */
+  /** Deletes a single key or an empty range without the cost of a generator. Returns false for any other range. */
   deleteIfSimple(range: KeyRange, deleted: (former: VersionId) => void): boolean {
     const key = onlyKeyOf(range);
     if (key === null && this.#store.count(range) > 0) return false;
@@ -105,7 +105,7 @@ export class StoreWriter {
     this.#reachedSize -= count;
   }
 
-  /** Ends a transaction. The revision stays if it has changed nothing. Without an author, it gets no stamp. */
+  /** Commits a transaction. The revision advances only if something changed, and gets a stamp only if there is an author. */
   commit(author: ByteString | null = null): void {
     if (this.#changes > 0) this.#store.stamps.add(this.#revision + 1, this.#changes, author);
     this.#revision = this.reachedRevision;
@@ -114,8 +114,8 @@ export class StoreWriter {
   }
 
   /**
-   * Adds a version to a store that is being built. Changes come in the order of their revisions, and after the version that their
-   * key had before the history. A function in place of the value must `locate` a record that exists.
+   * Adds a version to a store that is being loaded. Changes must arrive in revision order, after their key's base
+   * version. If the record is already on disk, `value` is a callback that sets its location.
    */
   restore(
     key: ByteString,
@@ -132,7 +132,7 @@ export class StoreWriter {
     return id;
   }
 
-  /** As `restore`, for a caller that knows the former version, and fills the index itself. */
+  /** Adds a version like `restore`, but leaves the index to the caller, which also supplies the key's previous version. */
   restoreUnindexed(
     former: VersionId,
     key: KeyRef,

@@ -4,7 +4,7 @@ import type { Revision } from "../../key-version.ts";
 import type { QueriedStore } from "../store-queries.ts";
 import type { StoreReader } from "../store-reader.ts";
 
-/** What the code that changes a store needs of it. */
+/** The parts of a store that the writer and the reclaimer use. */
 export interface WrittenStore
   extends
     QueriedStore,
