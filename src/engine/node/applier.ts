@@ -11,13 +11,13 @@ export interface AppliedCommand {
   readonly result: CommandResult;
 }
 
-/** Gets each entry when it is applied. null: it has no command. Returns false to stop. */
+/** Called for each applied entry. `applied` is null for an entry without a command. Returns false to stop applying. */
 type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 
-/** Fewer entries are applied sooner than another turn would come. */
+/** Smaller batches are never deferred, because applying them is cheaper than another turn. */
 const MIN_POSTPONED_ENTRIES = 4;
 
-/** Operations read values, which is slow on a slow disk. The others can have thousands of writes. */
+/** Commands after which the time budget is checked, because they read values from disk or have thousands of writes. */
 const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites", "standby"]);
 
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
@@ -27,9 +27,9 @@ export class Applier {
   /** Batches of entries, and how many of the first one are applied. */
   readonly #batches: (readonly Entry[])[] = [];
   #done = 0;
-  /** The entries of the last turn, if it has left all of them to this one. */
+  /** Committed entries that the previous turn deferred to this one. */
   #postponed: readonly Entry[] | null = null;
-  /** Of the next entry, if it was begun. */
+  /** The command of the entry that is partly applied, if any. */
   #running: Command | null = null;
 
   constructor(node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">, onApplied: OnApplied) {
@@ -41,7 +41,7 @@ export class Applier {
     return this.#batches.length > 0 || this.#postponed !== null;
   }
 
-  /** Called before a snapshot replaces the state. */
+  /** Drops all queued entries, before a snapshot replaces the state. */
   clear(): void {
     this.#batches.length = 0;
     this.#postponed = null;
@@ -50,8 +50,8 @@ export class Applier {
   }
 
   /**
-   * Does one turn's work. Returns whether any entry was applied. `mayPostpone`: the turn has written or sent something. The disk and
-   * the sockets get that only when the turn ends, so many new entries wait for the next one.
+   * Applies one turn's share of entries, and returns whether any was applied. `mayPostpone` means that the turn has
+   * queued I/O. That starts only when the turn ends, so a large batch is deferred to the next turn.
    */
   apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
@@ -67,7 +67,7 @@ export class Applier {
     try {
       this.#applyBatch(this.#batches[0] ?? []);
     } catch (error) {
-      // A value that the entry needs is damaged. Any outcome could differ from that of the other members.
+      // The entry needs a damaged value. Stop the node, because continuing could diverge from the other members.
       if (!(error instanceof RaftKvError) || error.code !== "corruption") throw error;
       fail(error);
     }
@@ -83,7 +83,7 @@ export class Applier {
       this.#done += 1;
       this.#node.machine.record(entry);
       if (!this.#onApplied(entry, applied)) return;
-      // Reads get their turn between two long entries.
+      // End the turn after a multi-step entry, so that reads can run before the next one.
       if (wasRunning && this.#done < batch.length) return;
       if (applied === null || !SLOW_KINDS.has(applied.command.kind) || this.#done === batch.length) continue;
       pace ??= this.#node.machine.store.newPace();
@@ -100,7 +100,7 @@ export class Applier {
       return null;
     }
     const command = this.#running ?? decodeForApplying(payload.command);
-    // Watches get the changes so far before they are compacted.
+    // Deliver pending changes to watches before the compaction discards them.
     if (command.kind === "compact") onApplied?.();
     if (this.#running === null) meter?.applying();
     const result = this.#running === null ? machine.begin(index, command) : machine.resume();

@@ -1,20 +1,21 @@
 /**
- * Decides which turns of a node do its chores: answering reads, snapshots, freeing space, and whatever else follows from a change of
- * the state. Most turns only pass messages and entries on, which changes nothing that chores depend on.
+ * Decides which turns of a node run housekeeping: answering reads, taking snapshots, freeing space, and other work that
+ * follows a state change. Most turns only pass messages and entries on, and skip it.
  *
- * Some chores also depend on the time, or on other members. So they are repeated: often after the last work, and seldom when idle.
+ * Some housekeeping depends on time or on other members, so it also runs periodically: often when busy, and seldom when
+ * idle.
  */
 import { MAX_BEHIND_MS } from "./linearizable-reads.ts";
 
-/** A node is idle after so long without work. By then, no read waits any more. */
+/** A node is idle after this long without work. All pending reads have timed out by then. */
 const IDLE_AFTER_MS = MAX_BEHIND_MS + 300;
 const REPEAT_MS = 100;
 const IDLE_REPEAT_MS = 1000;
 
 export class Chores {
-  /** Whether the next turn does them. */
+  /** Whether the next turn runs housekeeping. */
   areDue = false;
-  /** Whether the last turn has done them. */
+  /** Whether the last turn ran housekeeping. */
   wereDone = false;
   readonly #tickMs: number;
   readonly #onBusy: () => void;
@@ -43,7 +44,7 @@ export class Chores {
     this.#sinceDoneMs = 0;
   }
 
-  /** Returns whether they are due. */
+  /** Advances the timers, and returns whether housekeeping is due. */
   tick(): boolean {
     this.#sinceWorkMs += this.#tickMs;
     this.#sinceDoneMs += this.#tickMs;

@@ -1,4 +1,4 @@
-/** Answers the core's fetches (raft/fetches.ts) from the log files. */
+/** Reads entries that the Raft core no longer has in memory from the log files (raft/fetches.ts). */
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { entriesByteLength } from "../raft/entry.ts";
 import type { Fetch, FetchedEntries } from "../raft/batch.ts";
@@ -10,7 +10,7 @@ import { maxCatchUpBytes } from "./upkeep/file-retention.ts";
 /** The pause after a read that has found no free file descriptor. */
 const RETRY_MS = 100;
 
-/** Under a low `transferBytesPerSecond`, a large read would keep the chunks of a snapshot waiting. */
+/** One read uses at most this much time of the transfer rate limit, so that it does not starve snapshot chunks. */
 const BURST_SECONDS = 1 / 16;
 
 export class EntryFetcher {
@@ -50,7 +50,7 @@ export class EntryFetcher {
     requestTurn();
   }
 
-  /** Resolves to null if the snapshot costs less. Otherwise the entries take their turn as its chunks would. */
+  /** Reads compacted entries from held files, under the snapshot rate limit. Resolves to null if a snapshot is cheaper. */
   async #readInPlaceOfSnapshot(wanted: Fetch): Promise<FetchedEntries | null> {
     const bytes = this.#node.storage.replacedFiles?.logBytesFrom(wanted.from) ?? 0;
     if (bytes > maxCatchUpBytes(this.#node, wanted.from)) return null;

@@ -3,12 +3,12 @@
  *
  *   1. At the end of the turn, ask for a read index: the core of this server if it leads, otherwise the leader (ReadIndex).
  *   2. The leader confirms its leadership with a majority, and replies with its commit index.
- *   3. When this server has applied the log up to there, the reads are ready (L4).
+ *   3. When this server has applied the log up to there, the reads are ready (rule L4).
  *
  * The read index covers everything that was acknowledged before step 1. So a read never joins a group that has asked
  * already. While a ReadIndex request to a near leader is in flight, new reads wait for the next one (pipeline.ts).
  *
- * When the leader is lost, the reads of its groups fail at once (C5). Only those whose read index is committed on this
+ * When the leader is lost, the reads of its groups fail at once (rule C5). Only those whose read index is committed on this
  * server go on waiting, because the entries are about to be applied.
  */
 import { unreachable } from "../../base/assert.ts";
@@ -27,23 +27,23 @@ import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
 export type Readiness =
-  /** It contains everything that was acknowledged before the call. It must be read at once. */
+  /** The state includes every write acknowledged before the call. The caller must read it at once. */
   | { readonly kind: "ready" }
   /** This server knows no leader, or has just lost its leadership. */
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "overloaded" }
   | { readonly kind: "stopping" }
   /**
-   * The leader does not reply, or this server is too far behind it. In that case `resume` waits again for the same read index.
-   * A new read gets a newer one, which a server that stays behind does not reach in time either (L7).
+   * The leader does not reply, or this server lags too far. If it lags, `resume` waits again for the same read index. A
+   * new read would get a newer index, which a lagging server might never reach in time.
    */
   | { readonly kind: "unavailable"; readonly why: string; readonly resume?: () => Promise<Readiness> };
 
-/** Both promises resolve to whether this server leads. */
+/** The two stages of confirming leadership. Both promises resolve to whether this server leads. */
 export interface Confirmation {
-  /** When a majority has followed it after the call, or after the asker has asked (L6). */
+  /** Resolves when a majority has acknowledged this leader since the read began. */
   readonly majority: Promise<boolean>;
-  /** When it has also applied everything that was acknowledged before the call. */
+  /** Resolves when this server has also applied every write acknowledged before the call. */
   readonly applied: () => Promise<boolean>;
 }
 
@@ -76,15 +76,15 @@ interface Group {
   readonly remoteReaders: RemoteReader[];
 }
 
-/** A group after step 1. */
+/** A group of reads that has requested its read index. */
 interface AskedGroup extends Group {
   readonly leaderId: MemberId;
-  /** The term in which that server leads. */
+  /** The term of the leader that was asked. */
   readonly term: Term;
   readonly askedMs: number;
 }
 
-/** A group after step 2. */
+/** A group of reads that has its read index, and waits for it to be applied. */
 interface ConfirmedGroup extends AskedGroup {
   readonly readIndex: LogIndex;
   readonly confirmedMs: number;
@@ -92,14 +92,14 @@ interface ConfirmedGroup extends AskedGroup {
 
 export class LinearizableReads {
   readonly #parts: ReadsParts;
-  /** The reads since the last step 1. */
+  /** The reads that have not requested a read index yet. */
   #next = emptyGroup();
-  /** The groups that have asked the core of this server. */
+  /** The groups that wait for a read index from the local Raft core. */
   #asked = new SequenceMap<AskedGroup>();
-  /** The groups that have asked the leader. */
+  /** The groups that wait for a read index from a remote leader. */
   #inFlight: AskedGroup[] = [];
   readonly #pipeline: Pipeline;
-  /** In the order in which they were confirmed. */
+  /** The groups that wait for their read index to be applied, in order of confirmation. */
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
   #pending = 0;
@@ -111,12 +111,12 @@ export class LinearizableReads {
     this.#pipeline = new Pipeline(parts.clock, parts.wake);
   }
 
-  /** Of those that leaders have confirmed to this process; Infinity before the first. */
+  /** The lowest read index confirmed since this process started, or Infinity. */
   get lowestReadIndex(): LogIndex {
     return this.#lowestReadIndex;
   }
 
-  /** Implements Node.read. */
+  /** Resolves to "ready" when the state machine can serve a linearizable read. */
   read(): Promise<Readiness> {
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     if (this.#isFull) return Promise.resolve({ kind: "overloaded" });
@@ -125,12 +125,12 @@ export class LinearizableReads {
     return group.readiness.promise;
   }
 
-  /** Implements Node.confirmLeadership. */
+  /** Confirms with a majority that this server is still the leader. */
   confirmLeadership(asker?: Asker): Confirmation {
     const { raft, appliedIndex } = this.#parts;
     const leads = (): boolean => raft.status().role === "leader";
     if (this.#isStopped || !leads()) return UNCONFIRMED;
-    // A server that loses the leadership meanwhile is ready when it has asked the next leader.
+    // Check the role again: a deposed leader's read also becomes ready, through the new leader.
     const applied = (read: Promise<Readiness>): Promise<boolean> =>
       read.then(({ kind }) => kind === "ready" && leads());
     const readIndex = asker === undefined ? null : raft.readIndexFor(asker);
@@ -151,13 +151,13 @@ export class LinearizableReads {
       (asker === undefined ? null : raft.readIndexFor(asker)) ??
       (await new Promise<LogIndex | null>((settle) => this.#join().remoteReaders.push(settle)));
     if (asker !== undefined && readIndex !== null && raft.awaitedBy(asker.id, readIndex)) wake();
-    // A new leader's read index is that of its no-op, which may never be committed (R11).
+    // Send the term only for a committed index. A new leader's read index is its no-op, which may never commit.
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
     return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
   }
 
-  /** Does step 1. Called in every turn, before the core's batch is taken, so that the batch contains the request. */
+  /** Requests a read index for the new reads. Runs before the core's batch is taken, so the batch includes the request. */
   ask(): void {
     const { readers, remoteReaders } = this.#next;
     if (readers === 0 && remoteReaders.length === 0) return;
@@ -180,7 +180,7 @@ export class LinearizableReads {
     }
   }
 
-  /** Does steps 2 and 3. Called with the chores, after the entries of the batch are applied. */
+  /** Records confirmed read indexes, and answers the reads that are ready or have failed. Runs after entries are applied. */
   settle(outcomes: readonly ReadOutcome[], status: RaftStatus): void {
     for (const { read, readIndex } of outcomes) {
       const group = this.#asked.get(read);
@@ -269,7 +269,7 @@ export class LinearizableReads {
     if (this.#inFlight.some(hasLostLeader)) {
       lost.push(...this.#inFlight.filter(hasLostLeader));
       this.#inFlight = this.#inFlight.filter((group) => !hasLostLeader(group));
-      // The next group can ask now.
+      // With these requests no longer in flight, the next group can request its read index.
       this.#parts.wake();
     }
     for (const group of lost) {
@@ -294,7 +294,7 @@ export class LinearizableReads {
     }
   }
 
-  /** Readers that resume while the first of them waits form one group again. */
+  /** Returns a function that waits again for a timed-out group's read index. Concurrent callers share one group. */
   #resumeOf(late: ConfirmedGroup): () => Promise<Readiness> {
     let group: ConfirmedGroup | null = null;
     return () => {

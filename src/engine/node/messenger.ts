@@ -16,11 +16,11 @@ import { EntryFetcher } from "./entry-fetcher.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
-/** Gives the core an input, unless the node has halted. `endsHeartbeat`: it is the outcome of a heartbeat, which seldom needs a turn. */
+/** Feeds the Raft core, unless the node has halted. `endsHeartbeat` marks a heartbeat's outcome, which rarely needs a turn. */
 type Input = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
 export class Messenger {
-  /** Returns whether clients of this server wait for events. */
+  /** Returns whether clients of this server are waiting for watch events. */
   isWatched: () => boolean = () => false;
   readonly #node: NodeContext;
   readonly #input: Input;
@@ -30,7 +30,7 @@ export class Messenger {
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   readonly #fetcher: EntryFetcher;
-  /** Of the AppendEntries to each peer. */
+  /** Paces the AppendEntries requests to each peer. */
   #pipelines = new Map<MemberId, Pipeline>();
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
@@ -61,13 +61,13 @@ export class Messenger {
     return this.#rpcs.askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
   }
 
-  /** Resolves to the core's reply, however many requests wait. */
+  /** Passes a request to the core, bypassing the limit on pending requests, and resolves to its reply. */
   ask(request: Request): Promise<Reply> {
     this.#node.wake();
     return this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
   }
 
-  /** Passes the members of the latest configuration to the transport. Returns false if it retires this server's files. */
+  /** Passes the latest members to the transport. Returns false if a newer incarnation has replaced this member. */
   updatePeers({ id, configuration }: RaftStatus): boolean {
     if (configuration !== this.#configuration) {
       if (this.#retireBefore(memberOf(configuration, id)?.incarnation) !== null) return false;
@@ -85,7 +85,7 @@ export class Messenger {
     return true;
   }
 
-  /** Ends the node if its files are of an earlier incarnation, before it votes or acknowledges anything (P18). Returns the error. */
+  /** Stops the node if a newer incarnation has replaced it, before it can vote or acknowledge. Returns the error, or null. */
   #retireBefore(incarnation: number = 0): RetiredFilesError | null {
     if (incarnation <= this.#node.incarnation) return null;
     const error = new RetiredFilesError(this.#node.raftOptions.id);
@@ -100,7 +100,7 @@ export class Messenger {
       : { ...request, toIncarnation };
   }
 
-  /** Returns the core's next batch, which depends on how the links to the followers are. */
+  /** Returns the core's next batch, telling it which followers' pipelines can take more entries. */
   takeBatch(): Batch {
     const due: MemberId[] = [];
     const wide: MemberId[] = [];
@@ -126,7 +126,7 @@ export class Messenger {
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, this.#addressed(to, request), settle);
     }
-    // The way through a follower is longer than that to this server's own disk.
+    // Flush to followers before the local write, because replication takes longer than the local fsync.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
     for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withReport(reply));
     for (const wanted of fetches) this.#fetcher.begin(wanted);
@@ -137,7 +137,7 @@ export class Messenger {
     await Promise.all([this.#snapshotSender.stop(), this.#fetcher.stop()]);
   }
 
-  /** Adds what this server's driver reports to a candidate or a leader. */
+  /** Adds this server's clock, disk and health reports to a reply for a candidate or a leader. */
   #withReport(reply: Reply): Reply {
     if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.ownMs };
     if (reply.kind !== "appendEntriesReply") return reply;

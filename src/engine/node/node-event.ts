@@ -25,20 +25,20 @@ export type NodeEvent =
   /** An old log file cannot be read. The member's own state does not depend on it. */
   | { readonly kind: "heldFileDamaged"; readonly path: string }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
-  /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
+  /** `readers` watches, ranges or backups were cancelled, because they had pinned compacted revisions. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
-  /** This leader cannot serve, and a majority can without it. */
+  /** This leader gives up leadership because it cannot serve, while a majority could without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: LeaderFault }
   /** A file other than a segment has failed a check. It is written anew from memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)
   /** A damaged value is lost, or no copy has arrived for seconds. */
   | { readonly kind: "valueMissing"; readonly what: string; readonly why: string }
-  /** This leader's time of day is far from that of the other voters, so revisions get theirs. */
+  /** This leader's wall clock is far from the other voters', so revisions are stamped with the median time. */
   | { readonly kind: "clockDiffers"; readonly aheadMs: number }
-  /** A member with this commit index contradicts the history of this one. */
+  /** A member's log history has diverged from this member's. */
   | { readonly kind: "otherHistory"; readonly memberId: MemberId; readonly commitIndex: LogIndex }
-  /** A write hangs until `diskResponds`. */
+  /** A disk write hangs. "diskResponds" follows when it completes. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }
   /** This leader has compared the states at `index`. `hashes` has "id=hash" for each member that answered. */
@@ -47,7 +47,7 @@ export type NodeEvent =
       readonly index: LogIndex;
       readonly hashes: readonly string[];
     }
-  /** Little but the reserve is left of the disk, until `diskHasRoom`. */
+  /** The disk is nearly full apart from the reserve file, or has free space again. */
   | { readonly kind: "diskShort" | "diskHasRoom"; readonly reserveBytes: number }
   /** Writes wait for free disk space until `diskHasSpace`. */
   | { readonly kind: "diskFull"; readonly why: string }

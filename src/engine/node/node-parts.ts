@@ -13,20 +13,20 @@ import type { Entry } from "../raft/entry.ts";
 
 /** Requests beyond these limits are refused with "overloaded". */
 export interface NodeLimits {
-  /** Writes in the log that are not applied yet. */
+  /** The limit on writes that are in the log but not applied yet. */
   readonly maxPendingProposals: number;
   readonly maxPendingBytes: number;
-  /** Linearizable reads, and requests of other servers for theirs. */
+  /** The limit on pending linearizable reads, including other servers' ReadIndex requests. */
   readonly maxPendingReads: number;
   /** Requests of other servers that wait for this server's disk. */
   readonly maxPendingRpcs: number;
 }
 
-/** How much of the past stays readable (upkeep/compactor.ts). Slow readers may keep little more than that. */
+/** Limits on the history that automatic compaction keeps (upkeep/compactor.ts). Slow readers may pin slightly more. */
 export interface HistoryOptions {
-  /** Changes of keys. */
+  /** The number of key changes to keep. */
   readonly revisions: number;
-  /** What the versions that they have replaced take on disk. */
+  /** The disk space that replaced versions may use. */
   readonly bytes: number;
   /** How much of this member's quota, memory or disk the store takes, whichever share is highest. Absent: 0. */
   readonly usedShare?: number;
@@ -45,35 +45,35 @@ export interface SnapshotOptions {
    * most half of `bytes`, or half the size of the last snapshot.
    */
   readonly keepEntries: number;
-  /** Whether a quiet server keeps them, too. */
+  /** Whether an idle server also retains `keepEntries` entries. */
   readonly keepsWhenQuiet?: boolean;
   /** The limit for all transfers to followers together. */
   readonly transferBytesPerSecond: number;
-  /** At most MAX_CHUNK_BYTES. */
+  /** The size of a snapshot chunk, at most MAX_CHUNK_BYTES. */
   readonly chunkBytes: number;
-  /** In its place for checkpoints, as far as `transferBytesPerSecond` allows. At most MAX_CHECKPOINT_CHUNK_BYTES. */
+  /** The chunk size for checkpoints, if `transferBytesPerSecond` allows it. At most MAX_CHECKPOINT_CHUNK_BYTES. */
   readonly checkpointChunkBytes?: number;
 }
 
 /** The limits for files that a checkpoint has replaced (storage/retention/retention-rule.ts). */
 export interface HoldOptions {
-  /** The budget of a small store. */
+  /** The disk space that held files may use while the store is small. */
   readonly budgetBytes: number;
-  /** How long a tool may take to copy a small store. 0: no file is held for that. */
+  /** How long replaced files are kept so that an external tool can finish copying a small store. 0 disables this. */
   readonly copyMs: number;
 }
 
 /** Times the work of a node, for metrics only. */
 export interface NodeMeter {
   applying(): void;
-  /** Follows `applying`, perhaps in a later turn. */
+  /** Called when the command announced by `applying` is done, possibly in a later turn. */
   applied(command: Command, result: CommandResult): void;
   /** A group of linearizable reads has got its read index. */
   readConfirmed(durationMs: number): void;
   readFailed(): void;
-  /** The store has freed a part of what is compacted. */
+  /** Called after each step that frees compacted versions. */
   freed(durationMs: number): void;
-  /** Follows the last of these steps: the store has nothing to free now. */
+  /** Called when no more compacted versions can be freed. */
   freedAll(): void;
   snapshotSaved(durationMs: number): void;
 }
@@ -82,66 +82,69 @@ export interface NodeMeter {
 export interface NodeParts {
   readonly raftOptions: RaftOptions;
   readonly tickMs: number;
-  /** Differs between all processes of a member. Absent: 0. */
+  /** An id that is unique to each run of a member's process. Defaults to 0. */
   readonly runId?: number;
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryOptions;
-  /** Absent: DEFAULT_HOLDS. */
+  /** The limits for held files. Defaults to DEFAULT_HOLDS. */
   readonly holds?: HoldOptions;
   /** How often a leader compares the states of the members. 0 or absent: never. */
   readonly corruptCheckMs?: number;
-  /** Lets a simulated node play another release. Absent: SUPPORTED_VERSION. */
+  /** Lets a simulated node act as another release. Defaults to SUPPORTED_VERSION. */
   readonly supportedVersion?: () => number;
   readonly clock: Clock;
-  /** Returns milliseconds since the epoch. It can jump, and decides only the times of revisions. Absent: they get none. */
+  /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
   readonly timeOfDay?: () => number;
   readonly transport: Transport;
   readonly storage: Storage;
-  /** Its `whenFull` is the one that the storage was opened with. */
+  /** Tracks free disk space. The storage must have been opened with this object's `whenFull`. */
   readonly diskSpace: DiskSpace;
-  /** Absent: the member keeps none, and accepts writes until its disk is full. */
+  /** The reserved disk space. Without it, the member accepts writes until its disk is full. */
   readonly reserve?: Reserve | undefined;
-  /** Empty: the node restores the recovered snapshot. */
+  /** An empty state machine, into which the node restores the recovered snapshot. */
   readonly machine: KvStateMachine;
-  /** What the storage was opened with. */
+  /** The state that was recovered from disk when the storage was opened. */
   readonly recovered: Recovered;
   readonly onEvent: (event: NodeEvent) => void;
   readonly meter?: NodeMeter;
-  /** The state machine has changed. */
+  /** Called when the state machine has changed. */
   readonly onApplied?: () => void;
   /** The disk has failed, or there is a bug. The process must end: what the disk holds is unknown. */
   readonly onFailure: (error: unknown) => void;
 }
 
-/** Follows the turns of a node. */
+/** Hooks into the node's event loop. */
 export interface NodeObserver {
-  /** What is proposed now is part of this turn. */
+  /** Called before each turn. Commands proposed here are included in that turn's batch. */
   beforeTurn?(): void;
   applied?(ids: RoutedCall, result: CommandResult): void;
-  /** An entry has changed users, roles, or what ClusterInfo has. */
+  /** Called when an entry has changed users, roles or cluster metadata, or has compacted the store. */
   changed?(
     entry: Entry,
     command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
   ): void;
   /** An entry with a configuration was applied. */
   reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
-  /** Follows only the turns with chores (chores.ts). These include all that apply an entry, or change the term or the leader. */
+  /** Called after turns with housekeeping, which include all that apply an entry or change the term or leader. */
   afterTurn?(): void;
-  /** Returns whether clients wait for events. Then the leader reports each commit at once. Only one observer may have it. */
+  /**
+   * Returns whether clients wait for watch events, so that the leader announces commits at once. Only one observer may
+   * set it.
+   */
   readonly isWatched?: () => boolean;
-  /** There will be no more turns. */
+  /** Called when the node has stopped or failed. */
   halted?(): void;
 }
 
 /** What the objects inside a node share. */
 export interface NodeContext extends Omit<NodeParts, "recovered" | "onFailure"> {
   readonly raft: Raft;
-  /** Of this server's files. */
+  /** The incarnation recorded in this server's data directory. */
   readonly incarnation: number;
-  /** Requests a turn of the driver loop, with its chores. This or `requestTurn` is needed after every input to the core. */
+  /** Requests a turn with housekeeping. Every input to the core must be followed by this or `requestTurn`. */
   readonly wake: () => void;
-  /** Requests a turn that does chores only if the core has changed the state. */
+  /** Requests a turn that runs housekeeping only if the state has changed. */
   readonly requestTurn: () => void;
   /** Stops the node, and calls `onFailure`. */
   readonly fail: (error: unknown) => void;

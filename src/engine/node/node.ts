@@ -6,7 +6,7 @@
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
- *   4. Do the chores, if the state has changed or a part has asked for them (chores.ts): answer reads, begin a snapshot.
+ *   4. Run housekeeping, if the state has changed or it was requested (chores.ts): answer reads, begin a snapshot.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
  * to wait for it.
@@ -47,7 +47,7 @@ import { proposalOf } from "../kv/commands/proposal.ts";
 import { Maintenance } from "./upkeep/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
-/** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
+/** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
 const STOPPING_TRANSFER_MS = 500;
@@ -100,7 +100,7 @@ export class Node {
     this.#proposer = new Proposer(this.#context, admission, time);
     this.#reads = new LinearizableReads({
       ...this.#context,
-      // A read would see leases that have lost a part of their keys.
+      // Block reads while an entry is partly applied: they could see a lease with only some of its keys.
       appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
       maxPending: limits.maxPendingReads,
     });
@@ -131,7 +131,7 @@ export class Node {
       },
       () => {
         this.#input((raft) => raft.stalled());
-        // A stall also drops the ticks that were slept through, so a starved process stays awake.
+        // A stall discards the ticks that were slept through, so keep a CPU-starved process out of idle sleep.
         this.#chores.worked();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
@@ -157,7 +157,7 @@ export class Node {
     return this.#readBarrier.replayed;
   }
 
-  /** Whether the applied state is at least as new as any that this server has served before its start (P12). */
+  /** Whether the applied state is at least as new as any that this server has served before its start. */
   get hasResumed(): boolean {
     return this.#readBarrier.hasResumed;
   }
@@ -198,7 +198,7 @@ export class Node {
     return this.#context.machine.get(key);
   }
 
-  /** Quicker than `status`. */
+  /** The current term, without the cost of building a `status`. */
   get currentTerm(): Term {
     return this.#raft.currentTerm;
   }
@@ -248,7 +248,7 @@ export class Node {
     return this.#proposer.rightsIndex;
   }
 
-  /** `asker`: the follower on whose behalf this server asks. */
+  /** Confirms leadership with a majority. `asker` is the follower that forwarded the request, if any. */
   confirmLeadership(asker?: Asker): Confirmation {
     return this.#reads.confirmLeadership(asker);
   }
@@ -313,12 +313,12 @@ export class Node {
 
   #tickCore(): void {
     const hasEffects = this.#raft.tick();
-    // A server that may not stand for election forgets its leader without an event.
+    // A server that may not campaign forgets its leader without an event, so request housekeeping here.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
     if (this.#chores.tick() || hasEffects) this.requestTurn();
   }
 
-  /** A leader wakes up for its heartbeat. A follower keeps a distance from its timeout, so that a pause starts no election (E11). */
+  /** Returns how long to sleep when idle. A follower wakes early, so that a process pause starts no election. */
   #ticksToSleep(lateTicks: number): number {
     if (!this.#chores.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;
@@ -330,14 +330,14 @@ export class Node {
     this.wake();
   }
 
-  /** Requests a turn with chores. */
+  /** Requests a turn with housekeeping. */
   wake(): void {
     this.#chores.areDue = true;
     this.#chores.worked();
     this.requestTurn();
   }
 
-  /** Requests a turn for the core, and for what observers do before it. */
+  /** Schedules a turn, unless one is scheduled already. */
   requestTurn(): void {
     if (this.#isTurnRequested) return;
     this.#isTurnRequested = true;
@@ -354,7 +354,7 @@ export class Node {
   };
 
   #turn(areChoresDue: boolean): void {
-    // First, so that the batch contains the requests that the reads need.
+    // Request read indexes first, so that this batch contains their heartbeats.
     this.#reads.ask();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
@@ -405,7 +405,7 @@ export class Node {
     this.maintenance.valueRepair.followStore();
   }
 
-  /** Returns false if no later entry may be applied. */
+  /** Notifies all components of an applied entry. Returns false if no later entry may be applied. */
   #applied(entry: Entry, applied: AppliedCommand | null): boolean {
     const { index, term, payload } = entry;
     this.feed.applied(entry, applied?.command ?? null);
@@ -442,7 +442,7 @@ export class Node {
     this.#readBarrier.persisted();
   }
 
-  /** Callers do not wait for disk space, which may take for ever. Reads continue (P6). */
+  /** Fails pending writes when the disk fills up, because space may never return. Reads continue. */
   #diskChanged(isFull: boolean, why: string): void {
     this.#input((raft) => raft.setDiskFull(isFull));
     this.wake();

@@ -18,10 +18,10 @@ import type {
 import type { Asker } from "../raft/reads.ts";
 import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 
-/** Of a snapshot of format 4, and of a backup: release 0.1 refuses more. */
+/** The chunk limit for format 4 snapshots and backups. Release 0.1 rejects larger chunks. */
 export const MAX_CHUNK_BYTES = 256 * 1024;
 
-/** One chunk travels at a time. Between busy servers, smaller ones are hardly faster than the writes that they must overtake. */
+/** Checkpoint chunks are large because only one is in flight, and the transfer must outpace new writes. */
 export const MAX_CHECKPOINT_CHUNK_BYTES = 2 * 1024 * 1024;
 
 export interface SnapshotChunk {
@@ -35,7 +35,7 @@ export interface SnapshotChunk {
   readonly offset: number;
   /** At most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
   readonly data: Uint8Array;
-  /** See checks/history-guard.ts. */
+  /** Identifies the leader's process, whose history the receiver must have accepted (checks/history-guard.ts). */
   readonly runId?: number | undefined;
 }
 
@@ -53,7 +53,7 @@ export interface ReadIndex {
   readonly kind: "readIndex";
   /** Set by a follower that asks for reads which began before this request. Release 0.1 leaves it out. */
   readonly asker?: Asker;
-  /** Of the leader whose history the asker has accepted. */
+  /** The run id of the leader process whose history the sender has accepted. */
   readonly runId?: number | undefined;
 }
 
@@ -64,7 +64,7 @@ export interface ReadIndexReply {
    * could not confirm that it does.
    */
   readonly readIndex: LogIndex | null;
-  /** The term of that entry, if it is committed. Release 0.1 leaves it out. */
+  /** The term of the entry at `readIndex`, if it is committed. Release 0.1 omits it. */
   readonly indexTerm?: Term;
 }
 
@@ -72,13 +72,13 @@ export interface ReadIndexReply {
 export interface HashState {
   readonly kind: "hashState";
   readonly index: LogIndex;
-  /** In another round, the same index is hashed again. */
+  /** The number of the check round. A new round hashes again, even at the same index. */
   readonly round: number;
 }
 
 export interface HashStateReply {
   readonly kind: "hashStateReply";
-  /** "": not known yet. */
+  /** The state hash, or empty while it is pending. */
   readonly hash: string;
   /** The member had begun to apply a later entry already, so there will be no hash. */
   readonly isPast: boolean;
@@ -92,7 +92,7 @@ export interface FetchValues {
 
 export interface FetchValuesReply {
   readonly kind: "fetchValuesReply";
-  /** In the order of the request. Empty: the member has no intact copy. */
+  /** The values in request order. A value is empty if the member has no intact copy. */
   readonly values: readonly Uint8Array[];
   /** A file that may have one of the other values is unreadable, or is still being searched. */
   readonly mayHaveMore?: boolean;
@@ -101,7 +101,7 @@ export interface FetchValuesReply {
   readonly appliedIndex: LogIndex;
 }
 
-/** Asks a member what version-check.ts needs. It travels as the call Status, which every release answers. */
+/** Asks a member for its cluster version and supported version. It is sent as the Status RPC, which every release answers. */
 interface Versions {
   readonly kind: "versions";
 }
@@ -110,7 +110,7 @@ export interface VersionsReply {
   readonly kind: "versionsReply";
   /** The cluster version at `appliedIndex`. */
   readonly cluster: number;
-  /** The highest one that the member's program supports. */
+  /** The highest cluster version that the member's binary supports. */
   readonly supported: number;
   readonly appliedIndex: LogIndex;
 }

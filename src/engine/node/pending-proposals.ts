@@ -9,7 +9,7 @@ import type { Unsupported } from "../kv/commands/proposal.ts";
 export type CommandOutcome = AcceptedOutcome | ProposalRefusal | Unsupported;
 
 export type AcceptedOutcome =
-  /** Committed, and applied on this server: now, or when the same request was made before. */
+  /** The write is committed and applied on this server, possibly by an earlier attempt of the same request. */
   { readonly kind: "done"; readonly result: CommandResult } | Unknown;
 
 export type ProposalRefusal =
@@ -19,7 +19,7 @@ export type ProposalRefusal =
 
 /** The outcome of a configuration change. In all cases but "done" and "unknown", nothing was changed. */
 export type ChangeOutcome =
-  /** Committed. */
+  /** The change is committed. */
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: ChangeRefusal }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
@@ -42,7 +42,7 @@ interface PendingProposal<R> {
 
 /** The callers whose entries are in this leader's log, and not applied yet. `R` is the result of applying an entry. */
 export class PendingProposals<R> {
-  /** In the order of the log. */
+  /** The pending proposals, in log order. */
   readonly #pending: PendingProposal<R>[] = [];
   readonly #maxCount: number;
   readonly #maxBytes: number;
@@ -50,7 +50,7 @@ export class PendingProposals<R> {
   #unknownCount = 0;
   /** The last pending index at each of the latest ticks, oldest first. */
   readonly #tickIndexes: LogIndex[] = [];
-  /** So many of the first proposals were answered by `tick`. They still count against the limits: their entries take memory. */
+  /** How many of the oldest proposals have timed out. They still count against the limits, because their entries use memory. */
   #overdueCount = 0;
 
   constructor(maxCount: number, maxBytes: number) {
@@ -99,7 +99,7 @@ export class PendingProposals<R> {
     this.#bytes += proposal.bytes;
   }
 
-  /** Called for every entry that was applied. */
+  /** Answers the proposal at an applied index, if there is one. */
   applied(index: LogIndex, term: Term, result: R): void {
     const proposal = this.#pending[0];
     if (proposal?.index !== index) return;

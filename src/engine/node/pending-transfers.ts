@@ -42,7 +42,7 @@ export class PendingTransfers {
     });
   }
 
-  /** Settles the transfers whose outcome the status shows. Called with the chores. */
+  /** Resolves the transfers that have succeeded or failed. Called during housekeeping. */
   update(status: RaftStatus): void {
     for (const transfer of this.#pending) {
       const outcome = outcomeOf(transfer.term, status);
@@ -61,7 +61,7 @@ export class PendingTransfers {
   }
 }
 
-/** Returns null while the outcome is open. */
+/** Returns the outcome of a transfer that began in `term`, or null while it is undecided. */
 function outcomeOf(term: Term, status: RaftStatus): TransferOutcome | null {
   const { id, role, currentTerm, leaderId, transferTo } = status;
   if (currentTerm === term) return role === "leader" && transferTo === null ? { kind: "failed" } : null;

@@ -66,7 +66,7 @@ export class Persister {
   };
 }
 
-/** The last hard state serves all groups: a later term or vote never makes an earlier write wrong. */
+/** Merges write groups. Only the last hard state is kept, because a later term or vote supersedes earlier ones. */
 function merge(groups: readonly Group[]): Group {
   const sequence = groups.at(-1)?.sequence ?? 0;
   const hardState = groups.findLast((group) => group.hardState !== null)?.hardState ?? null;

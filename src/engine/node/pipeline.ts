@@ -10,26 +10,29 @@
  * A member is near if it has replied quickly a moment ago. One quick reply is enough, because a busy machine delays many.
  *
  * It also decides how large a message may be. No write of a batch is acknowledged before all have arrived, so large batches are only
- * for a link that has just shown that it is wide.
+ * for a link that has just shown high bandwidth.
  */
 import { WIDE_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
-/** A round trip of up to this length is quick. */
+/** A peer counts as near if a round trip takes at most this long. */
 const QUICK_MS = 5;
 /** How long a member counts as near after a quick reply. */
 const NEAR_MS = 500;
 
-/** Between two messages to a near member that nobody waits for. A write takes up to this much longer when another member stalls. */
+/**
+ * The minimum interval between appends to a near peer that the quorum does not need. If another peer stalls, writes
+ * take up to this much longer.
+ */
 const REST_MS = 5;
 
-/** A link that carries a large batch in this time counts as wide for as long. */
+/** A link that delivers a large batch within this time counts as high-bandwidth for the same duration. */
 const WIDE_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;
 const MIN_INTERVAL_MS = 1;
 
-/** No further message is due while so much is in flight. */
+/** Limits on the messages and bytes in flight to one peer. */
 export const MAX_PIPELINED_MESSAGES = 128;
 const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
 
@@ -45,12 +48,12 @@ export class Pipeline {
   #restsUntilMs = -Infinity;
   #hasTimer = false;
   readonly #wideBytes: number;
-  /** What was answered since `#countedFromMs`. */
+  /** The bytes acknowledged since `#countedFromMs`. */
   #countedBytes = 0;
   #countedFromMs = -Infinity;
   #wideUntilMs = -Infinity;
 
-  /** `roundTrips`: how many a reply takes. `batchBytes`: the usual limit of a message. */
+  /** `roundTrips` is the number of round trips that a reply needs. `batchBytes` is the normal message size limit. */
   constructor(
     clock: Pick<Clock, "nowMs" | "setTimer">,
     wake: () => void,
@@ -87,14 +90,14 @@ export class Pipeline {
   }
 
   #count(bytes: number, sentAtMs: number, nowMs: number): void {
-    // A slow message may have been on its way all the time.
+    // A message that took longer than the measuring window is no evidence of high bandwidth.
     if (nowMs - sentAtMs > WIDE_MS) return;
     if (nowMs - this.#countedFromMs > WIDE_MS) [this.#countedBytes, this.#countedFromMs] = [0, nowMs];
     this.#countedBytes += bytes;
     if (this.#countedBytes >= this.#wideBytes) this.#wideUntilMs = nowMs + WIDE_MS;
   }
 
-  /** Returns whether a message should join those in flight now. If it is only too early for that, `wake` follows. */
+  /** Returns whether to pipeline another message now. If it is merely too early, schedules a call of `wake`. */
   isDue(): boolean {
     if (this.#messages === 0) return false;
     if (this.#messages >= MAX_PIPELINED_MESSAGES || this.#bytes >= MAX_PIPELINED_BYTES) return false;
@@ -103,7 +106,7 @@ export class Pipeline {
     return !this.#waitsUntil(this.#sentAtMs + this.#intervalMs, nowMs);
   }
 
-  /** Returns whether a near member has had a message with content a moment ago. If so, `wake` follows. */
+  /** Returns whether a near peer was sent data too recently for another optional message. If so, schedules `wake`. */
   isResting(): boolean {
     const nowMs = this.#clock.nowMs();
     return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#restsUntilMs, nowMs);

@@ -86,13 +86,13 @@ export class Proposer {
     this.#writes.tick(COMMIT_TIMEOUT_MS / this.#node.tickMs);
   }
 
-  /** `result` is null for an entry without a command. */
+  /** Answers the proposer of an applied entry. `result` is null for an entry without a command. */
   applied(index: LogIndex, term: Term, result: CommandResult | null): void {
     if (result === null) this.#changes.applied(index, term, null);
     else this.#writes.applied(index, term, result);
   }
 
-  /** Callers wait only while this server leads in the term in which it accepted their entries (C5). */
+  /** Whether pending proposals must be failed, because this server is no longer the leader. */
   get mustGiveUp(): boolean {
     return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
   }

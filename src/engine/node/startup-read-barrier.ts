@@ -1,12 +1,12 @@
 /**
- * Finds out when a server that has started has again every state that it may have served before (P12). That takes a bound: an
- * index that none of its earlier processes has served beyond. The end of its log is none, because a server applies committed
- * entries before they are on its own disk. These are:
+ * Detects when a restarted server has caught up with everything it may have served before (rule P12). That needs an
+ * upper bound on the index that it has served. The end of its log is not one, because a server applies committed
+ * entries before they reach its own disk: it may have served index 105 while its log ends at 100. Valid bounds are:
  *
- *   - the index that a clean stop has saved
- *   - the end of the log of the only voter, without whose disk nothing is committed
- *   - any read index since the start, which covers everything that was committed before. It can be the index of a no-op that is
- *     lost with its leader, and an idle log never gets there. So the server asks again until it has reached one
+ *   - the index saved by a clean stop
+ *   - the end of the log of a sole voter, which commits nothing before it is on disk
+ *   - any read index obtained since the start. This may be a no-op that is lost with its leader, and that an idle log
+ *     never reaches, so the server keeps asking until it has reached one
  */
 import { votersOf } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
@@ -18,24 +18,24 @@ import type { Timer } from "../../base/clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 
-/** How far the commit hint may be behind. After a crash, only entries up to the hint are evidence of another history (D5). */
+/** How often the commit index is saved as a hint. After a crash, only entries up to the hint can prove a diverged history. */
 const HINT_MS = 100;
-/** The end mark of the log is synced with every tenth hint. */
+/** The log's end mark is fsynced with every tenth commit hint. */
 const HINTS_PER_SYNC = 10;
-/** Between two requests for a read index. */
+/** The delay between two requests for a read index. */
 const RETRY_MS = 50;
 
 export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
-  /** Infinity: the files give none. */
+  /** The highest index that may have been served before, according to the files. Infinity if they do not tell. */
   readonly #boundOfFiles: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayed = Promise.withResolvers<void>();
   #isReplaying = true;
   #nextRequestMs = -Infinity;
   #hintedIndex: LogIndex;
-  /** Set until the hint is written. */
+  /** The timer of the next commit hint. It stays set until the hint is written. */
   #hintTimer: Timer | null = null;
   #hintsSinceSync = 0;
   #hinting = Promise.resolve();
@@ -51,7 +51,7 @@ export class StartupReadBarrier {
     else this.#boundOfFiles = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
 
-  /** Once true, it stays so. */
+  /** Whether this server has caught up with everything it may have served before. It never reverts to false. */
   get hasResumed(): boolean {
     return this.#context.machine.appliedIndex >= this.#bound;
   }
@@ -61,10 +61,10 @@ export class StartupReadBarrier {
     return this.#replayed.promise;
   }
 
-  /** Called with the chores, after entries are applied. */
+  /** Tracks the log replay, and schedules read index requests and commit hints. Called during housekeeping. */
   update(status: RaftStatus): void {
     const { machine } = this.#context;
-    // The member that has a copy of a damaged value may itself wait for one from this member, so the ports must open.
+    // Also stop waiting if a damaged value blocks the replay: members must open their ports to repair each other.
     if (this.#isReplaying && (machine.appliedIndex >= this.#commitIndexAtStart || machine.awaited !== null)) {
       this.#isReplaying = false;
       this.#replayed.resolve();
@@ -85,11 +85,11 @@ export class StartupReadBarrier {
     this.#replayed.resolve();
   }
 
-  /** Called at a clean stop, when nothing is applied any more and the log is written. */
+  /** Saves the commit index at a clean stop, after applying has ended and the log is written. */
   async saveStop(): Promise<void> {
     const { machine, raft } = this.#context;
     await this.#hinting;
-    // A clean stop does not make up for a crash before it.
+    // After an earlier crash, the saved index covers everything served only if this run has caught up.
     const coversServed = this.#bound <= raft.status().commitIndex;
     const index = Math.max(machine.appliedIndex, this.#hintedIndex, coversServed ? this.#bound : 0);
     await this.#save(index, coversServed);
@@ -127,7 +127,7 @@ export class StartupReadBarrier {
 
   async #save(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
     const term = this.#context.raft.termAt(index);
-    // null: a leader's snapshot is just replacing the log.
+    // The term is null while a leader's snapshot is replacing the log.
     if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed, syncs);
   }
 }
@@ -141,7 +141,7 @@ function isOnlyVoter({ id, abstains, configuration, configurationIndex, commitIn
   return !abstains && configurationIndex <= commitIndex && voters.length === 1 && voters[0] === id;
 }
 
-/** Returns the core in the state that the files have. */
+/** Creates the Raft core from the state recovered from disk. */
 export function recoveredRaft(options: RaftOptions, recovered: Recovered): Raft {
   const { identity, hardState, log, snapshot } = recovered;
   return new Raft(options, {

@@ -2,7 +2,7 @@ import type { Clock, Timer } from "../../base/clock.ts";
 
 /** A timer that is this late means that the process did not run: stopped, swapped out or starved. */
 const STALL_MS = 50;
-/** What a tick checks besides the core is at most this late. */
+/** The longest idle sleep, which bounds the delay of the other checks that run on ticks. */
 const MAX_SLEEP_MS = 200;
 /** Allows for rounding errors when fractions of milliseconds are added up, so that no tick comes a timer late. */
 const ROUNDING_MS = 1e-6;
@@ -11,7 +11,7 @@ const ROUNDING_MS = 1e-6;
  * Turns a monotonic clock into ticks for the core.
  *
  * The time of a stall says nothing about the other servers, because their messages were waiting in the sockets of this
- * one. So it does not count: the event loop reads the messages before the next tick (E11). If every timer is late, every
+ * one. So it does not count: the event loop reads the messages before the next tick (rule E11). If every timer is late, every
  * second one counts as one tick, so that a slow process still gets ticks.
  *
  * An idle node sleeps through ticks on which nothing happens. They are counted later, together, and none is lost.
@@ -67,7 +67,7 @@ export class Ticker {
     if (this.#timer !== null) this.#count();
   }
 
-  /** Called when the result of `ticksToSleep` may have changed. */
+  /** Reschedules the timer, after the result of `ticksToSleep` may have changed. */
   plan(): void {
     if (this.#timer !== null) this.#setTimer();
   }
@@ -76,7 +76,7 @@ export class Ticker {
     const tickMs = this.#tickMs;
     const nowMs = this.#clock.nowMs();
     const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
-    // Ticks that were slept through are no stall.
+    // Count the ticks already slept through as planned, so that they are not mistaken for a stall.
     const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#countedMs) / tickMs));
     this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#countedMs + this.#plannedTicks * tickMs;

@@ -12,7 +12,7 @@ export type ConnectionEnd = "closed" | "refused" | "failed";
 export interface Transport {
   /** Calls `settle` once, later: with the reply, or with null if there will be none. */
   send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void;
-  /** Lets the requests leave now, and not when the turn ends. */
+  /** Sends queued requests now, instead of at the end of the turn. */
   flush?(): void;
   /**
    * Sets the other members and their addresses. Requests to former members are not sent any more; those that were sent

@@ -1,15 +1,15 @@
-/** What follows from the hashes that members had at one index (D3, D4). */
+/** Decides which CORRUPT alarms to raise or clear from the members' state hashes at one index (rules D3, D4). */
 import { CORRUPT, WHOLE_CLUSTER, type Alarm, type InfoChange } from "../../kv/cluster-info.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { smallIdOf } from "../../storage/member-ids.ts";
 
-/** In the log, alarms name members by their small ids. */
+/** Returns the id under which alarms in the log refer to a member: its small id, not the long one of etcd's API. */
 export function alarmMemberOf(id: MemberId): string {
   return String(smallIdOf(id));
 }
 
-/** `hashes` lacks the members that did not answer. Alarms that a client has activated are never ended. */
+/** Returns the alarm changes to propose. `hashes` omits members that did not answer. Alarms set by clients are never cleared. */
 export function alarmChanges(
   index: LogIndex,
   hashes: ReadonlyMap<MemberId, string>,

@@ -1,5 +1,5 @@
 /**
- * The leader compares the states of all members from time to time (D2). A round writes nothing to the log unless an alarm changes.
+ * The leader compares the states of all members from time to time (rule D2). A round writes nothing to the log unless an alarm changes.
  *
  *   1. It names the last index of its log. Nobody has applied more, so each member can hash its state there (state-hasher.ts).
  *   2. It asks until each member has answered with its hash, is silent, or had passed the index when the request arrived.
@@ -16,11 +16,14 @@ import { WHOLE_CLUSTER } from "../../kv/cluster-info.ts";
 
 const POLL_MS = 250;
 const IDLE_POLL_MS = 1000;
-/** A member that cannot catch up must not delay the result for ever. It gets this long, and four times as long as the first one. */
+/**
+ * After the first hash arrives, other members get this long plus four times what it took, so a laggard cannot block the
+ * round.
+ */
 const PATIENCE_MS = 10_000;
-/** How often a round that a member has missed is repeated before the next one is due. */
+/** How often a round is retried at once because a member had already passed its index. */
 const MAX_REPEATS = 3;
-/** Only tells whether a member runs and has applied something. */
+/** A request that only checks whether a member is running and has applied an entry. */
 const PROBE: HashState = { kind: "hashState", index: 0, round: 0 };
 
 interface Round {
@@ -48,7 +51,7 @@ export class CorruptionCheck {
     this.#node = node;
     this.#hasher = hasher;
     this.#propose = propose;
-    // Without periodic rounds, one is still needed to end the alarm of history-guard.ts.
+    // With periodic checks off, rounds still run on demand, to clear alarms that history-guard.ts has raised.
     this.#intervalMs = node.corruptCheckMs || Infinity;
     this.#dueMs = node.clock.nowMs() + this.#intervalMs;
   }
@@ -122,11 +125,11 @@ export class CorruptionCheck {
     const kind = new Set(hashes.values()).size > 1 ? "statesDiffer" : "statesEqual";
     onEvent({ kind, index, hashes: Array.from(hashes, ([id, hash]) => `${id}=${hash}`) });
     const changes = alarmChanges(index, hashes, raft.status().configuration, machine.clusterInfo.alarms);
-    // The next round finds again what is not committed.
+    // Failed proposals need no retry, because the next round computes the same changes.
     for (const change of changes) this.#propose({ kind: "clusterInfo", change, request: null, routed: null });
   }
 
-  /** A member with an alarm that runs again or was removed is not left waiting for the next round. */
+  /** Starts a round early if a member with an alarm is running again or was removed, so that its alarm clears promptly. */
   #probeAlarmed(): void {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
@@ -136,7 +139,7 @@ export class CorruptionCheck {
       if (named === undefined || named.id === id) this.#dueMs = 0;
       else {
         transport.send(named.id, PROBE, (reply) => {
-          // A member that got its first probe before its first entry keeps answering with a hash.
+          // A hash counts too: a member that was first probed at index 0 keeps returning that cached hash.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;
         });
       }

@@ -1,7 +1,10 @@
-/** Far longer than a busy disk takes, and short enough that the next leader serves a call before it times out. */
+/**
+ * The stall threshold: far above a busy disk's latency, but short enough for a new leader to serve calls before they
+ * time out.
+ */
 const STALL_MS = 3000;
 
-/** Notices a write that the disk does not finish (P11). It counts ticks, so a pause of the process is no stall. */
+/** Detects a disk write that hangs. It counts ticks, so a paused process is not mistaken for a stalled disk. */
 export class DiskStall {
   readonly #tickMs: number;
   readonly #onChange: (isStalled: boolean) => void;

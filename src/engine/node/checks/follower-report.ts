@@ -12,25 +12,25 @@ import type { PeerRequest } from "../peer-message.ts";
 import type { Transport } from "../transport.ts";
 
 const CALL_EVERY_MS = 1000;
-/** After a call has failed. */
+/** The delay before a failed call to the leader is retried. */
 const RETRY_MS = 200;
-/** Longer than the deadline of a call, so that one lost call is not reported. */
+/** The leader is reported unreachable after this long. It exceeds a call's deadline, so one lost call is not enough. */
 const UNANSWERED_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
-/** The calls to the leader of one term. Times are those of FollowerReport. */
+/** The state of the probe calls to one term's leader. Times use FollowerReport's tick-based clock. */
 interface Calls {
   readonly term: Term;
-  /** When the next one is due; Infinity while one is in flight. */
+  /** When the next call is due, or Infinity while one is in flight. */
   dueMs: number;
-  /** When the first one after the last answer was sent; Infinity if there is none. */
+  /** When the oldest unanswered call was sent, or Infinity if there is none. */
   unansweredSinceMs: number;
 }
 
 export class FollowerReport {
   readonly #transport: Pick<Transport, "send">;
   readonly #unansweredMs: number;
-  /** Counted from ticks, so a pause of this process is not held against the leader. */
+  /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
   #nowMs = 0;
   #calls: Calls | null = null;
   #durableIndex = 0;
@@ -67,8 +67,8 @@ export class FollowerReport {
     const calls = (this.#calls ??= { term, dueMs: this.#nowMs + CALL_EVERY_MS, unansweredSinceMs: Infinity });
     if (this.#nowMs < calls.dueMs) return;
     calls.dueMs = Infinity;
-    // A read index costs least, if the leader needs no round for it. Only the other request proves anything when it is refused: every
-    // release answers that one, names itself, and waits for neither its disk nor its state machine.
+    // ReadIndex is the cheapest probe if the leader needs no heartbeat round for it. After a failure, use "versions":
+    // every release answers it without waiting for its disk or state machine, so its failure is conclusive.
     const voters = votersOf(configuration);
     const isCheap =
       calls.unansweredSinceMs === Infinity &&

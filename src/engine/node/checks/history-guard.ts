@@ -1,12 +1,12 @@
 /**
- * Keeps members with different histories apart (D5). Raft takes logs with the same index and term for equal, and a leader's log for
+ * Keeps members with different histories apart (rule D5). Raft takes logs with the same index and term for equal, and a leader's log for
  * complete. Neither holds after disks were rolled back. So the guard stands between the network and the node:
  *
  *   1. A candidate sends its history with each request. A leader sends it until the follower has accepted it, and then only its run id.
  *   2. A member refuses a history that contradicts its own, and a run id that it has not accepted. The refusal has the member's
  *      history. Neither core sees the request or the refusal, so no file changes, and the member counts for nothing.
  *   3. A leader that is contradicted raises the alarm CORRUPT. Its commit proves that a majority shares the leader's history.
- *   4. Only then does the leader tell the member, which ends.
+ *   4. Only then does the leader tell the member, which exits.
  *
  * Earlier releases ignore these fields, and send none.
  */
@@ -29,17 +29,17 @@ const REPORTED_MS = 10_000;
 type Settle = (reply: PeerReply | null) => void;
 
 export class HistoryGuard {
-  /** All requests of the node leave through it. */
+  /** Wraps the node's transport, to add the history and run id to outgoing requests. */
   readonly transport: Transport;
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
   readonly #reader: HistoryReader;
-  /** Tells this process from others of the same member, which may lead the same term after a rollback. */
+  /** Distinguishes this process from other runs of the member, which may lead the same term after a disk rollback. */
   readonly #runId: number;
   #accepted: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has accepted this leader. */
   readonly #acceptedBy = new Map<MemberId, Term>();
-  /** The checksum of each log whose alarm is committed; undefined until then. */
+  /** The log checksum of each diverged member whose alarm is committed. It is undefined while the alarm is in flight. */
   readonly #outvoted = new Map<MemberId, number | undefined>();
   readonly #contradictedMs = new Map<MemberId, number>();
 
@@ -60,12 +60,12 @@ export class HistoryGuard {
     };
   }
 
-  /** Returns whether a member has lately shown another history than this one's. */
+  /** Returns whether a member has recently sent a history that conflicts with this member's. */
   isContradictedBy(id: MemberId): boolean {
     return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + REPORTED_MS;
   }
 
-  /** Returns null if the node may handle the request. */
+  /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
   refusalOf(request: PeerRequest): Promise<PeerReply> | null {
     if (request.kind === "appendEntries") return this.isAccepted(request) ? null : this.#meetLeader(request);
     if (request.kind === "requestVote") return this.#meetCandidate(request);
@@ -90,7 +90,7 @@ export class HistoryGuard {
   #meetLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
     const own = this.#reader.read();
     if (history !== undefined && !contradicts(own, history)) {
-      // The core refuses a leader of an earlier term.
+      // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
       if (term >= own.term) this.#accepted = { leaderId, term, runId };
       this.#contradictedMs.delete(leaderId);
       return null;

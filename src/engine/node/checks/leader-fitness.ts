@@ -1,12 +1,12 @@
 /**
- * Makes a leader give way when its heartbeats arrive, but it cannot serve (E13). That takes a majority of the voters without
+ * Makes a leader give up leadership when its heartbeats arrive, but it cannot serve (rule E13). That takes a majority of the voters without
  * the leader, all reachable and with free disk space, of which one of these is true:
  *
  *   - They report that they cannot call the leader (follower-report.ts). The leader transfers its leadership.
- *   - They lack entries and get none, although no transfer moves and their disks are not slow. A transfer of leadership needs
+ *   - They lack entries and get none, although no data is in transit and their disks are not slow. A transfer of leadership needs
  *     the whole log at the successor, so the leader steps down.
  *
- * If all members have the same fault, another leader is no better. So a member that has given way does so again only after
+ * If all members have the same fault, another leader is no better. So a member that has given up leadership does so again only after
  * one leader has served for a while, or after a minute.
  */
 import { votersOf } from "../../raft/configuration.ts";
@@ -19,11 +19,11 @@ import { FollowerReport } from "./follower-report.ts";
 import type { LeaderFault } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
-/** With the election that follows, of up to 2 s with etcd's flags, the cluster serves again within 5 s. */
+/** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const PATIENCE_MS = 2500;
-/** A term that lasts so many times the patience has a leader that serves. */
+/** A leader that has had no fault for this many stall timeouts counts as healthy, which ends the cooldown. */
 const CALM_PATIENCES = 2;
-/** A minute, unless the election timeout is raised. */
+/** The cooldown between two step-downs, in stall timeouts: a minute, unless the election timeout is raised. */
 const REPEAT_PATIENCES = 24;
 
 /** For how long a follower has lacked the entry after `matchIndex` without a sign of progress. */
@@ -46,7 +46,7 @@ export class LeaderFitness {
   #uncheckedMs = 0;
   /** For how long this term has had a leader without a known fault. */
   #calmMs = 0;
-  /** Until this member may give way again. */
+  /** The remaining cooldown before this member may give up leadership again. */
   #pauseMs = 0;
 
   constructor(parts: Parts) {

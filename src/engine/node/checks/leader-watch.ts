@@ -1,5 +1,5 @@
 /**
- * Tells the core when the leader's process is evidently gone, so that a crash does not cost an election timeout (E12).
+ * Tells the core when the leader's process is evidently gone, so that a crash does not cost an election timeout (rule E12).
  *
  * A follower holds an idle connection to its leader. The system closes it when the process ends, but not when the process
  * is slow or paused. The evidence is one of these:
@@ -59,7 +59,7 @@ export class LeaderWatch {
   }
 
   /**
-   * Returns whether a refusal counts as evidence. It does for a few ticks after the connection has closed, because the
+   * Returns whether a refused connection shows that the leader is gone. It does for a few ticks after the connection has closed, because the
    * last messages of a dead leader may arrive after the first refusal, and make the core follow it again.
    */
   #isSuspect({ closedTick }: Watched): boolean {

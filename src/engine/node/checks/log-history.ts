@@ -1,4 +1,4 @@
-/** Describes a member's log in a few numbers, and compares two such descriptions (D5). */
+/** Summarizes a member's log, and compares two summaries to detect diverged histories (rule D5). */
 import { firstWhere } from "../../../base/bisect.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import { LineageRecorder, MAX_WAYPOINTS, waypointAt } from "../../kv/state/lineage.ts";
@@ -8,10 +8,10 @@ import type { NodeContext } from "../node-parts.ts";
 
 const MAX_TERMS = 256;
 
-/** Continues the lineage of the state through the entries that are not applied yet. */
+/** Builds this member's log summary, by extending the applied state's lineage over the unapplied entries. */
 export class HistoryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
-  /** Kept, so that a long tail of the log is read only once. */
+  /** Caches the lineage of the unapplied entries, so that each is read only once. */
   #tail: { readonly index: LogIndex; readonly term: Term | null; readonly recorder: LineageRecorder } | null =
     null;
 
@@ -33,7 +33,8 @@ export class HistoryReader {
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
-    // Only applying tells where the version rises. The window lacks the next entry during a replay, and in the turn before a snapshot is installed.
+    // Extend the lineage only if the applied cluster version has one, and the next entry is in memory. It is not during
+    // log replay, or just before a snapshot is installed.
     if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= windowStart)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#tail = { index, term: raft.termAt(index), recorder };
@@ -77,7 +78,7 @@ export function contradicts(member: LogHistory, leader: LogHistory): boolean {
   return needed > leader.lastIndex || differUpTo(member, leader, needed);
 }
 
-/** Returns false if that is not known. */
+/** Returns whether two logs provably differ at or before `index`. */
 function differUpTo(a: LogHistory, b: LogHistory, index: LogIndex): boolean {
   const covered = Math.min(index, a.coveredIndex, b.coveredIndex);
   return differ(termAt(a, index), termAt(b, index)) || differ(checksumAt(a, covered), checksumAt(b, covered));
@@ -91,7 +92,7 @@ function termAt({ terms }: LogHistory, index: LogIndex): Term | null {
   return terms.find(({ first, last }) => first <= index && index <= last)?.term ?? null;
 }
 
-/** Returns 0 before the lineage has begun, and null if the waypoint is forgotten. */
+/** Returns the lineage checksum at an index: 0 before the lineage began, and null if that sample was dropped. */
 function checksumAt({ waypoints }: LogHistory, index: LogIndex): number | null {
   return waypointAt(waypoints, index) || (waypoints.length < MAX_WAYPOINTS ? 0 : null);
 }

@@ -23,7 +23,7 @@ export class NodeHealth {
     this.leaderSeenMs = clock.nowMs() - (raft.leaderId === raftOptions.id ? 0 : raft.silentTicks * tickMs);
   }
 
-  /** Empty unless this member leads. A silence begins with its election at the earliest, and is Infinity for a new member. */
+  /** How long each follower has been silent: at most since the election, or Infinity for a new member. Empty unless leader. */
   get followers(): ReadonlyMap<MemberId, { readonly silentMs: number; readonly hasReplied: boolean }> {
     const { raft, tickMs } = this.#context;
     return new Map(
@@ -48,7 +48,7 @@ export class NodeHealth {
     return this.#context.storage.snapshotInfo?.totalBytes ?? 0;
   }
 
-  /** Whether little but the reserve is left of the disk (I8). */
+  /** Whether the disk is nearly full, apart from the reserve file. */
   get isDiskShort(): boolean {
     return this.#context.diskSpace.isShort;
   }

@@ -1,6 +1,7 @@
 /**
- * Begins an election when another member becomes reachable while there is no leader, as after a start or a partition (E15). The election
- * timeout gives a slow leader its time, and there is none to wait for. If one exists after all, its followers deny the pre-vote.
+ * Starts an election early when a peer becomes reachable and there is no leader, as after a restart or a partition
+ * (rule E15). The election timeout protects a slow leader, so it need not be awaited here. If a leader does exist, its
+ * followers deny the pre-vote.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { Term } from "../../raft/entry.ts";
@@ -8,7 +9,7 @@ import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { Transport } from "../transport.ts";
 
-/** A member that starts learns in this time that it is a duplicate, or that its cluster was replaced. */
+/** The delay after startup, which lets a member find out that it is a duplicate, or that its cluster was replaced. */
 const START_MS = 150;
 
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
@@ -20,9 +21,9 @@ export class ReturnWatch {
   readonly #parts: Parts;
   #term: Term;
   #hasVoted: boolean;
-  /** At the last look. Infinity: there was a leader or a candidate. */
+  /** The number of reachable peers at the last poll. Infinity if there was a leader or a candidate. */
   #reached = 0;
-  /** Only one candidate is overtaken until there is a leader: with slow disks, members would overtake each other for ever. */
+  /** Whether this member may preempt another candidate. Once per leaderless period, or slow disks could cause a livelock. */
   #mayOvertake = true;
   #waitTicks: number;
 
@@ -38,7 +39,7 @@ export class ReturnWatch {
     const { leaderId, currentTerm, votedFor, configuration } = raft.status();
     if (currentTerm !== this.#term) this.#awaitCandidate(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
-      // The candidate gets its time, because disks may be slow.
+      // After voting, give the candidate a full election timeout, because disks may be slow.
       this.#waitTicks = raftOptions.electionTimeoutMinTicks;
       this.#reached = Infinity;
     }
@@ -51,13 +52,13 @@ export class ReturnWatch {
     if (leaderId !== null || this.#waitTicks > 0) return;
     const before = this.#reached;
     this.#reached = transport.reachPeers?.() ?? 0;
-    // In an early election, a member that cannot win would deny the pre-votes of those that can.
+    // Wait for a reachable majority: a candidate that cannot win would deny the pre-votes of those that can.
     if (this.#reached <= before || 2 * (this.#reached + 1) <= votersOf(configuration).length) return;
     raft.memberReturned();
     wake();
   }
 
-  /** A candidate without this member's vote has an older log, and may get no other vote either. So this member stands soon. */
+  /** Waits briefly in a new term before campaigning. A candidate that this member rejects has an older log, and may lose. */
   #awaitCandidate(term: Term): void {
     this.#term = term;
     this.#hasVoted = false;

@@ -34,12 +34,12 @@ export class StateHasher {
     this.#node = node;
   }
 
-  /** Answers at once. The leader repeats its request while the hash is pending. */
+  /** Starts hashing, or returns the finished hash. It never waits: the leader polls until the hash is ready. */
   handle(request: HashState): HashStateReply {
     const { index, round } = request;
     if (this.#job?.request.index !== index || this.#job.request.round !== round) {
       const { appliedIndex, isApplying } = this.#node.machine;
-      // An entry that takes several steps changes the state from its first one on.
+      // A partly applied entry has already changed the state, so it counts as applied.
       const begunIndex = isApplying ? appliedIndex + 1 : appliedIndex;
       if (index < begunIndex) return { kind: "hashStateReply", hash: "", isPast: true };
       this.#job?.hashing?.release();
@@ -49,7 +49,7 @@ export class StateHasher {
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
   }
 
-  /** Hashes all but the keys after an entry (D6), or after another if that one is past or does not come. Resolves to null if cancelled. */
+  /** Hashes the state without its keys at `index`, or at the current index if that is past or times out. Null if cancelled. */
   withoutKeys(index: LogIndex): Promise<IndexedHash | null> {
     return new Promise((resolve) => {
       const waiter: Waiter = { index, hashing: null, resolve };
@@ -62,7 +62,7 @@ export class StateHasher {
     });
   }
 
-  /** Called after each entry. */
+  /** Starts any hashing that was requested for the entry just applied. */
   applied(index: LogIndex): void {
     if (this.#waiters.size > 0) this.#serveWaiters();
     const job = this.#job;
@@ -71,7 +71,7 @@ export class StateHasher {
     this.#continue(job, job.hashing);
   }
 
-  /** Called before the state is replaced, and when the node stops. */
+  /** Cancels all hashing, before the state is replaced or the node stops. */
   cancel(): void {
     this.#job?.hashing?.release();
     this.#job = null;

@@ -1,16 +1,18 @@
 /**
- * The time that a leader puts into entries (H5). An entry from a wrong clock puts the times around it in
- * doubt. Members therefore add their time of day to their votes and to their replies to the leader. A leader whose clock is
- * far from the median of the voters uses that median. Of two clocks, the earlier one counts.
+ * Chooses the timestamp that a leader puts into entries (rule H5). One wrong timestamp makes nearby lookups by time
+ * ambiguous, so members report their wall clocks in votes and replies. A leader whose clock is far from the voters'
+ * median uses the median. With an even number of clocks, the earlier of the middle two counts.
+ *
+ * Example: the leader's clock shows 13:00:00, and its followers' 12:00:00 and 12:00:01. Entries get 12:00:01.
  */
 import type { MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-/** A reply that was delayed makes its clock seem so much slower. */
+/** How far the leader's clock may be from the median. A delayed reply makes a follower's clock seem behind. */
 const TOLERANCE_MS = 2000;
-/** A smaller change of a reported clock tells nothing new. */
+/** Changes of a peer's clock offset below this are ignored as noise. */
 const JITTER_MS = 10;
 
 type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
@@ -20,12 +22,12 @@ type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
 
 export class TimeOfDay {
   readonly #node: Context;
-  /** How far the time of day of each other member is ahead of `clock`, which does not jump. */
+  /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #offsets = new Map<MemberId, number>();
   /** This member's clock is the median if its offset is between these. */
   #lowest = -Infinity;
   #highest = Infinity;
-  /** That of the last median. */
+  /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
   #isOverruled = false;
 
@@ -37,7 +39,7 @@ export class TimeOfDay {
   now(): number | null {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
-    // A member that has left must not overrule this one for ever.
+    // Recompute the median, so that the clock of a removed member stops counting.
     if (this.#isOverruled) this.#findMedian();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
@@ -49,13 +51,13 @@ export class TimeOfDay {
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
   }
 
-  /** What the clock of this machine shows, for a reply or a status. */
+  /** This machine's uncorrected wall-clock time, for replies and statuses. */
   get ownMs(): number | undefined {
     const { timeOfDay } = this.#node;
     return timeOfDay === undefined ? undefined : Math.floor(timeOfDay());
   }
 
-  /** `timeMs` undefined: the member is of an earlier release. */
+  /** Records a peer's wall-clock time. Peers of earlier releases send none. */
   reported(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();

@@ -1,9 +1,10 @@
 /**
- * Raises the cluster version, and stops a program that is too old for it.
+ * Raises the cluster version, and stops a binary that is too old for it.
  *
- * A leader that supports more than the cluster version asks all members in rounds. No answer outlives its round, because a member
- * can go back to an older program (V2). A follower asks a leader once: it might be unable to decode the entries or the snapshot
- * that have the version (V4). Later the version cannot rise without it.
+ * A leader that supports a higher version polls all members in rounds. Answers count only within their round, because a
+ * member can be downgraded (rule V2). A follower asks the leader for the version once, because it might be unable to
+ * decode the entry or snapshot that carries it (rule V4). After that, the version cannot rise without this follower's
+ * answer.
  */
 import { SUPPORTED_VERSION, tooOld } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
@@ -13,7 +14,7 @@ import type { NodeContext } from "../node-parts.ts";
 import type { VersionsReply } from "../peer-message.ts";
 
 const PAUSE_MS = 250;
-/** After a longer round, as when the leader was paused, the first answers may be outdated. */
+/** A round that takes longer is discarded, because its first answers may be outdated. */
 const MAX_ROUND_MS = 2000;
 
 export class VersionCheck {
@@ -48,7 +49,7 @@ export class VersionCheck {
     return error !== null;
   }
 
-  /** Called with the chores. */
+  /** Polls the leader or the members when that is due. Called during housekeeping. */
   update(status: RaftStatus): void {
     const { machine, onEvent } = this.#node;
     const { version } = machine.clusterInfo;
@@ -78,9 +79,9 @@ export class VersionCheck {
   async #round(before: RaftStatus, noopIndex: LogIndex): Promise<void> {
     const { raft, machine, clock } = this.#node;
     const { configuration, configurationIndex, commitIndex, currentTerm } = before;
-    // The removal of an old member can be undone until it is committed.
+    // Wait for a pending membership change: the removal of a member on an old release could still be undone.
     if (configurationIndex > commitIndex) return;
-    // A member that does not keep up with its new program must still be able to go back.
+    // Count only members that keep up with the log, so that one that fails on the new release can still be downgraded.
     const needed = Math.max(noopIndex - 1, this.#earlierCommit);
     this.#earlierCommit = commitIndex;
     const sinceMs = clock.nowMs();

@@ -1,18 +1,18 @@
-/** What a member knows of the archives (K7). Only their names are replicated, so agents repeat their reports. */
+/** Tracks the progress of backup archives (rule K7). Only their names are replicated, so agents repeat their reports. */
 import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../../../base/clock.ts";
 
-/** An agent's need of the log counts for so long after its last report, or until another agent of its archive reports. */
+/** After this long without a report, an agent stops holding back the log, as soon as another agent of its archive reports. */
 const AGENT_SILENCE_MS = 30_000;
-/** Of the agents that have reported on one archive within this time, the one with the worst news counts. */
+/** If several agents report on one archive within this time, the worst status counts. */
 const CONCURRENT_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
-/** A replicated name that begins so is no archive. It records that an operator has accepted the loss of the history that follows. */
+/** An archive name with this prefix is only a marker: an operator has accepted the loss of the history named after it. */
 export const ACCEPTED_LOSS = "accepted-loss:";
 
-/** The precision of the lag, for the first MAX_PERIODS periods with writes. After those it can only be too high. */
+/** The resolution of the archive lag. Beyond MAX_PERIODS periods of unarchived writes, the lag may be overestimated. */
 const PERIOD_MS = 100;
 const MAX_PERIODS = 1024;
 
@@ -51,19 +51,19 @@ type TimedReport = ArchiveReport & { readonly atMs: number };
 interface Period {
   readonly startMs: number;
   lastIndex: LogIndex;
-  /** Its writes may be older: they came with a start or a snapshot, or the archive has lost them. */
+  /** Whether the writes may predate `startMs`: they came from log replay or a snapshot, or the archive has lost them. */
   readonly mayBeOlder: boolean;
 }
 
 interface Archive {
   readonly knownMs: number;
   archivedIndex: LogIndex;
-  /** The first entry that an agent lacks. 0: no report has said so since the start. */
+  /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   neededIndex: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   periods: Period[];
   report?: TimedReport;
-  /** Of any agent: one of release 0.5 reports none. */
+  /** The gaps in the archive, from any agent that reports them. Agents of release 0.5 do not. */
   gaps?: string | undefined;
   provenMs?: number;
 }
@@ -77,7 +77,7 @@ export class ArchiveProgress {
   readonly #startMs: number;
   readonly #archives = new Map<string, Archive>();
   #expected: ClusterInfo["archives"] = [];
-  /** The latest is at the end. */
+  /** The latest report of each agent, oldest first. */
   #reports: readonly TimedReport[] = [];
   #writeIndex: LogIndex = 0;
 
@@ -118,7 +118,7 @@ export class ArchiveProgress {
     return this.#expected.some((each) => nameAsText(each) === name);
   }
 
-  /** Called with the replicated names whenever they may have changed. */
+  /** Updates the tracked archives to match the replicated list of names. */
   expect(names: ClusterInfo["archives"]): void {
     if (names === this.#expected) return;
     for (const name of this.#expected) if (!names.includes(name)) this.#forget(nameAsText(name));
@@ -126,7 +126,7 @@ export class ArchiveProgress {
     this.#expected = names;
   }
 
-  /** Called with the last write of a turn. */
+  /** Records when the user writes up to `index` were applied, to compute the lag. */
   written(index: LogIndex, mayBeOlder: boolean = false): void {
     this.#writeIndex = index;
     if (this.#archives.size === 0) return;
@@ -141,7 +141,7 @@ export class ArchiveProgress {
     }
   }
 
-  /** Returns false if the report is about one archive too many. */
+  /** Records an agent's report. Returns false if its archive would exceed MAX_ARCHIVES. */
   report(report: ArchiveReport): boolean {
     const { archive: name = "", agentId, proofAgeMs } = report;
     if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;
@@ -152,7 +152,8 @@ export class ArchiveProgress {
     );
     this.#reports = [...others, timed].slice(-MAX_AGENTS);
     const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
-    // An agent of release 0.3 names no archive. Only the agent of one that is new to the cluster can be its successor.
+    // Agents of release 0.3 report under the name "". If a new archive appears after they fall silent, it is their
+    // upgrade.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
     if (
       (this.#archives.get(name)?.knownMs ?? atMs) >= unnamedMs &&

@@ -13,7 +13,7 @@ import { THRESHOLDS } from "../../kv/store/tuning.ts";
 import { waypointsSinceLoad, type Waypoint } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
-/** The marks reach back over 2 GiB of log. */
+/** The number of LogMarks kept, which covers 2 GiB of log. */
 const MAX_MARKS = 4096;
 
 /** The state after an entry. `timeMs` is the latest time of an entry; 0 if none has one. */
@@ -22,13 +22,13 @@ export interface LogMark {
   readonly revision: Revision;
   readonly timeMs: number;
   readonly keys: number;
-  /** See kv/state/lineage.ts. */
+  /** The lineage checksum over all entries up to `index` (kv/state/lineage.ts). */
   readonly runningChecksum: number;
 }
 
 export interface FeedBatch {
   readonly entries: readonly Entry[];
-  /** The state after the entries. null: this process does not know it. A later batch has one. */
+  /** The state after the last entry, or null if it was not recorded. A later batch then has a mark. */
   readonly mark: LogMark | null;
 }
 
@@ -37,12 +37,12 @@ const NOTHING: FeedBatch = { entries: [], mark: null };
 export class LogFeed {
   readonly archive: ArchiveProgress;
   readonly #node: NodeContext;
-  /** Ascending. */
+  /** Summaries of the state at past log indexes, in ascending order. */
   readonly #marks: LogMark[] = [];
-  /** The entries up to this one were written before the start. */
+  /** The last log index at startup. */
   readonly #recoveredIndex: LogIndex;
   #unmarkedBytes = 0;
-  /** The last write of this turn; 0: there was none. */
+  /** The log index of this turn's last user write, or 0. */
   #writeIndex: LogIndex = 0;
   readonly #waiters = new Set<() => void>();
   #appliedTimeMs = 0;
@@ -60,7 +60,7 @@ export class LogFeed {
   /** The state after the last applied entry. */
   get present(): LogMark {
     const { appliedIndex, revision, size, lineage, isApplying } = this.#node.machine;
-    // An entry that takes several steps sets the time in its first one.
+    // A partly applied entry has already advanced the state machine's time, so use the time from before it.
     const timeMs = isApplying ? this.#appliedTimeMs : this.#node.machine.timeMs;
     return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
   }
@@ -71,13 +71,13 @@ export class LogFeed {
     return standby === null ? waypoints : waypointsSinceLoad(waypoints, standby.loadIndex);
   }
 
-  /** Whether this is a standby that has nothing of its source yet. */
+  /** Whether this is a standby that has not loaded its source's data yet. */
   get awaitsLoad(): boolean {
     const { isStandby, standby } = this.#node.machine.clusterInfo;
     return isStandby && standby?.loads === 0;
   }
 
-  /** Called after each entry. */
+  /** Records an applied entry, and adds a mark after each batch's worth of bytes. */
   applied(entry: Entry, command: Command | null): void {
     if (command !== null && isUserWrite(command)) this.#writeIndex = entry.index;
     this.#appliedTimeMs = this.#node.machine.timeMs;
@@ -93,7 +93,7 @@ export class LogFeed {
     this.mark();
   }
 
-  /** Called after each turn that has applied entries. */
+  /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
   update(): void {
     if (this.#writeIndex !== 0)
       this.archive.written(this.#writeIndex, this.#writeIndex <= this.#recoveredIndex);
@@ -142,10 +142,10 @@ export class LogFeed {
     const mark = this.#markFrom(from);
     const maxBytes = 2 * THRESHOLDS.feedMarkBytes;
     const { windowStart, durableIndex } = raft.status();
-    // The window moves on while the files are read, so its part is taken first.
+    // Take the in-memory entries first, because they may be evicted while the files are read.
     const recent = this.#fromWindow(Math.max(from, windowStart), mark.index, maxBytes);
     if (from >= windowStart) return batchOf(recent, mark);
-    // After the durable entries, the files may have some that a leader has overruled.
+    // Beyond the durable index, the files may still hold entries that a newer leader has overwritten.
     const through = Math.min(mark.index, windowStart - 1, durableIndex);
     if (from > through) return NOTHING;
     const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
@@ -166,7 +166,7 @@ export class LogFeed {
     return entries;
   }
 
-  /** Resolves to the hash of the present state (D2), which is computed in steps. Rejects with RaftKvError "unavailable". */
+  /** Resolves to the hash of the present state, which is computed in steps. Rejects with RaftKvError "unavailable". */
   async hash(): Promise<{ readonly index: LogIndex; readonly hash: string }> {
     const { machine, clock } = this.#node;
     const nextTurn = async (): Promise<void> => {

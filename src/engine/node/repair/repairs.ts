@@ -9,13 +9,13 @@ export type RepairKind = (typeof REPAIR_KINDS)[number];
 
 export interface Repair {
   readonly what: RepairKind;
-  /** Names the file, and what was wrong with it. */
+  /** A message that names the file and its damage. */
   readonly why: string;
   /** How many values were repaired together. Absent: 1. */
   readonly count?: number;
 }
 
-/** So many repairs within a day, or rebuilds at any time, are no accident. */
+/** This many repairs within a day, or rebuilds in total, indicate a failing disk. */
 const REPEATED = 3;
 const DAY_MS = 24 * 60 * 60 * 1000;
 
@@ -23,7 +23,7 @@ export class Repairs {
   readonly #log: Pick<Logger, "warn" | "error">;
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #counts = new Map<RepairKind, number>();
-  /** Of the last REPEATED repairs. */
+  /** The times of the most recent repairs. */
   #timesMs: readonly number[] = [];
 
   constructor(log: Pick<Logger, "warn" | "error">, clock: Pick<Clock, "nowMs">) {
@@ -31,12 +31,12 @@ export class Repairs {
     this.#clock = clock;
   }
 
-  /** Since the process has started, and all rebuilds. */
+  /** The number of repairs since the process started, plus all earlier rebuilds. */
   get total(): number {
     return REPAIR_KINDS.reduce((sum, kind) => sum + this.countOf(kind), 0);
   }
 
-  /** Whether the disk should be replaced. */
+  /** Whether repairs are so frequent that the disk should be replaced. */
   get areRepeated(): boolean {
     if (this.countOf("rebuild") >= REPEATED) return true;
     return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= REPEATED;
@@ -51,12 +51,12 @@ export class Repairs {
     return this.#counts.get(kind) ?? 0;
   }
 
-  /** Takes over the count of rebuilds from the member's files. */
+  /** Restores the rebuild count that is saved in the member's files. */
   recallRebuilds(count: number): void {
     this.#counts.set("rebuild", count);
   }
 
-  /** Inside a node, the event "repaired" leads here. */
+  /** Counts and logs a repair. A node reports its repairs through the "repaired" event. */
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
     this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-REPEATED);

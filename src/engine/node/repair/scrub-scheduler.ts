@@ -8,19 +8,19 @@ import type { FileScrubber } from "../../storage/file-scrubber.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-/** Between two pieces that are checked: at most 4 MB/s. */
+/** The pause between two scrubbed chunks, which limits scrubbing to 4 MB/s. */
 const PAUSE_MS = 250;
-/** The same rate for the files other than segments, whose pieces are smaller. */
+/** Other files are scrubbed in smaller chunks, so a shorter pause gives the same rate. */
 const FILE_PAUSE_MS = PAUSE_MS / 8;
-/** Between two passes: this long, or so many times as long as the last one took. */
+/** The pause between two passes is REST_FACTOR times the last pass's duration, and at least MIN_REST_MS. */
 const MIN_REST_MS = 10_000;
 const REST_FACTOR = 5;
 
-/** After a step that has found no free descriptor. */
+/** The retry delay after running out of file descriptors. */
 const RETRY_MS = 500;
 
 interface Pass {
-  /** Checks the next piece. Resolves to whether it was the last. */
+  /** Checks the next chunk. Resolves to whether the pass is complete. */
   readonly step: () => Promise<boolean>;
   readonly pauseMs: number;
   timer?: Timer;
@@ -31,7 +31,7 @@ export class ScrubScheduler {
   readonly #node: NodeContext;
   readonly #scrubber: FileScrubber | undefined;
   readonly #passes: Pass[];
-  /** Set while a damaged file waits for a checkpoint: a member without peers has no other turns. */
+  /** Wakes the node while a damaged file waits for a checkpoint, because a member without peers may have no other turns. */
   #reminder: Timer | null = null;
   #isStopped = false;
 
@@ -60,7 +60,7 @@ export class ScrubScheduler {
     await Promise.all(this.#passes.map(({ running }) => running));
   }
 
-  /** Called with the chores. */
+  /** Reports damaged files that have been replaced. Called during housekeeping. */
   update(): void {
     if (this.#scrubber?.hasDamage !== true) return;
     for (const { what, path } of this.#scrubber.takeReplaced())

@@ -1,6 +1,7 @@
 /**
- * Gets copies of damaged values from the other members, and gives them theirs (G6). That takes no leader and no entry, and works
- * while either side waits in the middle of an entry. The collection stores the copies (kv/store/segment-set.ts).
+ * Fetches copies of damaged values from other members, and serves their requests for copies (rule G6). This needs no
+ * leader or log entry, and works while either side is blocked in the middle of an entry. Segment garbage collection
+ * then writes the copies to disk (kv/store/segment-set.ts).
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { DamagedValue, type Search, type ValueName, isCopy, type Copy } from "../../kv/damaged-values.ts";
@@ -18,12 +19,12 @@ import { copyOf } from "../../kv/store/value-copy.ts";
 const BATCH_VALUES = 128;
 const BATCH_BYTES = 1024 * 1024;
 
-/** Between two requests for a value. */
+/** The delay between requests for a value, which grows once the value is overdue or lost. */
 const RETRY_MS = 100;
 const OVERDUE_RETRY_MS = 500;
 const LOST_RETRY_MS = 5000;
 const OVERDUE_MS = 5000;
-/** A member that lacks a revision and applies nothing for so long needs a snapshot, which the damage may hold up. */
+/** Stop waiting for a lagging member that applies nothing for this long: it needs a snapshot, which the damage may block. */
 const STANDSTILL_MS = 10_000;
 
 const BLOCKED_ADVICE =
@@ -69,7 +70,7 @@ export class ValueRepair {
     this.followStore();
   }
 
-  /** Called when the store may have been replaced. */
+  /** Attaches the repair callbacks to the current store, if it has been replaced. */
   followStore(): void {
     const { machine, wake, onEvent } = this.#node;
     if (this.#segments === machine.store.segments) return;
@@ -86,7 +87,7 @@ export class ValueRepair {
     this.#segments?.damaged.abandon();
   }
 
-  /** Called with the chores. */
+  /** Requests copies of the damaged values that are due for an attempt. Called during housekeeping. */
   update(): void {
     const { machine, clock, wake } = this.#node;
     if (machine.store.segments.damaged.missing.size === 0 || this.#round !== null || this.#isStopped) return;
@@ -148,7 +149,7 @@ export class ValueRepair {
     return batch;
   }
 
-  /** Asks all members at once, so that one that is down delays nothing that another one has. */
+  /** Asks all members in parallel, so that one that is down does not delay the repair. */
   #ask(batch: readonly DamagedValue[]): void {
     const { raft, transport, machine, wake } = this.#node;
     const { segments } = machine.store;
@@ -190,7 +191,10 @@ export class ValueRepair {
     endIfDone();
   }
 
-  /** `isComplete`: all other members have answered. `mayExist`: a member has not read all its files that may have a copy. */
+  /**
+   * Updates a value's repair state after a round found no copy. `isComplete` means that all members answered, and
+   * `mayExist` that one of them has unread files that may hold a copy.
+   */
   #notFound(
     damaged: DamagedValue,
     replies: ReadonlyMap<MemberId, FetchValuesReply>,
@@ -212,12 +216,13 @@ export class ValueRepair {
       if (isLost) attempts.nextMs = nowMs + (machine.awaited === damaged ? RETRY_MS : LOST_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.explanation, why: withoutAdvice(damaged.message) });
       damaged.changed();
-      // The collection has passed over the segment meanwhile.
+      // Garbage collection skipped the unreadable segment, so make it check again.
       if (before === "unreadable") machine.store.segments.damaged.segmentDamaged();
       return wake();
     }
     if (machine.awaited !== damaged) return;
-    // The entry cannot do without the value, but another member has its outcome. So this one needs that member's state.
+    // The entry is blocked on this value. If another member has applied the entry, this member can recover from its
+    // state.
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
@@ -227,7 +232,7 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // A member that is down may never return, and a majority can give the state without it.
+    // Do not wait for a member that is down: it may never return, and a majority can supply the state.
     const voters = votersOf(raft.status().configuration);
     if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }

@@ -5,10 +5,10 @@
  *   2. When the file is complete: make it durable, check it, and read the state.
  *   3. Pass an InstallSnapshot request to the core. If the core installs the snapshot, the driver takes over the state.
  *
- * Nothing changes before step 3. So a crash, a broken transfer or a damaged file leaves this server as it was (S4).
+ * Nothing changes before step 3. So a crash, a broken transfer or a damaged file leaves this server as it was (rule S4).
  *
  * One snapshot is received at a time. A chunk of a newer snapshot, or from a later leader, replaces an older one. A chunk
- * of the same snapshot continues it, whichever leader sends it (S6).
+ * of the same snapshot continues it, whichever leader sends it (rule S6).
  */
 import { assert } from "../../../base/assert.ts";
 import { stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
@@ -22,16 +22,16 @@ import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
 
-/** Each leader sends one chunk at a time, so more than a few are a mistake. */
+/** A leader sends one chunk at a time, so a longer queue indicates a fault. */
 export const MAX_WAITING_CHUNKS = 8;
 
-/** The pause after a snapshot for which there was no disk space: the log needs what is left. */
+/** How long snapshots are refused after one did not fit on the disk, to leave the remaining space to the log. */
 const RETRY_AFTER_MS = 2000;
 
 /** The snapshot that is being received. */
 interface Incoming {
   readonly file: IncomingSnapshot;
-  /** The latest term in which a leader sent it. */
+  /** The latest term in which a leader has sent this snapshot. */
   term: Term;
 }
 
@@ -44,7 +44,7 @@ export class SnapshotReceiver {
   #lastStep: Promise<unknown> = Promise.resolve();
   #waitingChunks = 0;
   #incoming: Incoming | null = null;
-  /** The content that was passed to the core in step 3. */
+  /** The received snapshot, while the Raft core decides whether to install it. */
   #offered: SnapshotContent | null = null;
   /** The index of the last snapshot that the core has installed. */
   #installedIndex: LogIndex = 0;
@@ -82,7 +82,7 @@ export class SnapshotReceiver {
     return offered.state;
   }
 
-  /** Drops the snapshot if the log has arrived in the meantime. Called with the chores. */
+  /** Drops a partly received snapshot if the log has caught up meanwhile. Called during housekeeping. */
   update(): void {
     if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isNeedless(this.#incoming)) return;
     this.#enqueue(async () => {
@@ -107,7 +107,7 @@ export class SnapshotReceiver {
     const { raft, clock } = this.#node;
     if (this.#waits.isCancelled) throw stoppingError();
     if (chunk.term < raft.status().currentTerm) return this.#reply(0);
-    // The core can answer without the snapshot (S3).
+    // This server already has the snapshot's last entry, so the core can reply without the data.
     if (this.#hasEntry(chunk.info.position)) return this.#offer(chunk, []);
     if (clock.nowMs() < this.#notBeforeMs)
       throw new RaftKvError("diskFull", "no disk space for a snapshot; retry later");
@@ -123,7 +123,7 @@ export class SnapshotReceiver {
     }
   }
 
-  /** Returns null for a late chunk of a snapshot that another one has replaced. */
+  /** Returns the file to append a chunk to, or null if the chunk belongs to a superseded snapshot. */
   async #fileFor({ info, term, leaderId }: SnapshotChunk): Promise<IncomingSnapshot | null> {
     const { storage, onEvent } = this.#node;
     if ((storage.snapshotInfo?.position.index ?? 0) < this.#installedIndex) {

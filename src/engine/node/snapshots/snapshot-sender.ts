@@ -26,11 +26,11 @@ const BACKOFF: Backoff = { firstMs: 50 };
 /** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
 export const MAX_SILENCE_MS = 60_000;
 
-/** Chunks follow the measured rate, so that an interruption loses only about this much time. */
+/** Chunks are sized to take about this long at the measured rate, so an interruption loses little. */
 const CHUNK_MS = 1000;
 const MIN_CHUNK_BYTES = 32 * 1024;
 
-/** Under a low `transferBytesPerSecond`, a chunk takes the link only for a moment. */
+/** Keeps chunks small under a low rate limit, so that each occupies the link only briefly. */
 const MIN_CHUNKS_PER_SECOND = 32;
 
 const NO_DATA = new Uint8Array(0);
@@ -67,7 +67,7 @@ export class SnapshotSender {
     await Promise.all([...this.#transfers.values()].map(({ done }) => done));
   }
 
-  /** Waits for the previous transfer to the same follower to end. Never rejects. */
+  /** Runs a transfer after the previous one to the same follower has ended. Never rejects. */
   async #run(transfer: Transfer, previous: Promise<void> | undefined): Promise<InstallSnapshotReply | null> {
     await previous;
     try {
@@ -91,8 +91,9 @@ export class SnapshotSender {
     const source = await this.#node.storage.openSnapshot();
     try {
       if (source !== null && isRequested(source, request)) return await this.#sendChunks(transfer, source);
-      // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again. But a full disk
-      // stays behind, and this leader can give way only when the others have its log (P6).
+      // The core switches to a new snapshot slightly before the storage does, and normally just retries. On a full disk
+      // the storage cannot switch, but followers must catch up before leadership can move, so send the prepared
+      // snapshot.
       return this.#node.diskSpace.isFull ? await this.#sendPrepared(transfer) : null;
     } finally {
       await source?.close();
@@ -120,7 +121,7 @@ export class SnapshotSender {
     let chunkBytes = snapshots.chunkBytes;
     let [offset, furthest, setbacks] = [0, 0, 0];
     let progressedAtMs = -Infinity;
-    // At first, and after a lost message, only the follower knows how much it has.
+    // At first, and after a lost message, send an empty chunk to ask the follower for its offset.
     let asks = true;
     while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
       const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
@@ -144,7 +145,8 @@ export class SnapshotSender {
         await this.#pause(backoffMs(BACKOFF, setbacks + 1));
         setbacks = Math.min(setbacks + 1, MAX_SETBACKS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
-        // The follower has lost its part, so the newest snapshot is the best one to begin again with.
+        // The follower has lost its partial file. End this transfer, so that the core restarts with the newest
+        // snapshot.
         return null;
       } else if (!hasAsked || asks) {
         await this.#pause(backoffMs(BACKOFF, setbacks + 1));

@@ -1,7 +1,10 @@
 /**
- * Spreads the snapshots of the voters, whose logs reach the threshold with the same entry (S8). The indexes of the log are divided into
- * slots, which go to the voters in turn, with a gap after each. A voter takes a snapshot early, in a slot of its own. So the log never
- * exceeds the threshold for it, and no message or clock is needed.
+ * Staggers the voters' snapshots, which would otherwise all be due at the same entry (rule S8). Log indexes are divided
+ * into slots, assigned round-robin with a gap after each. A voter snapshots slightly early, in its own slot, so the log
+ * never exceeds the threshold and no coordination is needed.
+ *
+ * Example: with 3 voters and a threshold of 8,192 entries, a round has 1,024 indexes. Starting from an empty log, the
+ * voters snapshot at about 7,168, 7,510 and 7,851.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -25,13 +28,13 @@ export function isOwnSlot(
   if (progress < 1 - EARLY_SHARE) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
-  // A power of two, so that members agree on it although their counts differ a little.
+  // Round to a power of two, so that members get the same round length although their counts differ slightly.
   const roundEntries = 2 ** Math.floor(Math.log2((EARLY_SHARE * newEntries) / progress));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
 }
 
-/** Returns the share of the voters whose turn comes before this member's. */
+/** Returns this member's position among the voters as a fraction from 0 to 1, to stagger work by time. */
 export function shareBefore({ id, configuration }: Pick<RaftStatus, "id" | "configuration">): number {
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   return voters.includes(id) ? voters.indexOf(id) / voters.length : 0;

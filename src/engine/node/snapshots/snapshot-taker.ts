@@ -5,8 +5,8 @@
  *   2. Make its value segments durable. Write the rest to a file, one section per turn of the event loop, and sync that.
  *   3. Let the core compact its log. This causes the write "compact", with which the storage puts the snapshot to use.
  *
- * After a crash before the end of step 3, the older snapshot and the whole log are still in use (S1, S2). The new snapshot
- * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (S4).
+ * After a crash before the end of step 3, the older snapshot and the whole log are still in use (rules S1, S2). The new snapshot
+ * is given up when the disk is full, and when a snapshot from the leader replaces the state meanwhile (rule S4).
  */
 import { assert } from "../../../base/assert.ts";
 import { isDiskFull, stoppingError, describeError, RaftKvError } from "../../../base/errors.ts";
@@ -29,24 +29,24 @@ import type { SnapshotInfo } from "../../storage/snapshot/snapshot-stream.ts";
 /** The pause after a snapshot that failed. */
 const RETRY_AFTER_MS = 5000;
 
-/** About what an entry takes in the log in addition to its command. */
+/** The approximate size of a log entry, excluding its command. */
 const ENTRY_OVERHEAD_BYTES = 64;
 
 /**
- * A snapshot costs as much as its file is large. So it is due when the log has grown by half of that. After IDLE_MS without a
+ * A snapshot's cost grows with its file size, so one is due when the log has grown by half that size. After IDLE_MS without a
  * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
  */
 const SHARE = 1 / 2;
 const IDLE_SHARE = 1 / 8;
 const IDLE_MS = 10_000;
 
-/** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
+/** The minimum interval between checkpoints that are taken only so that garbage-collected segments can be deleted. */
 const RECLAIM_MS = 1000;
 const TIGHT_RECLAIM_MS = 50;
 
 /**
- * A quiet server drops its whole log, unless it `keepsWhenQuiet`, if the files take more than this share of its segments, or of
- * one segment. Quiet: the log has grown by less than QUIET_SHARE of a segment in QUIET_MS.
+ * An idle server drops its whole log if it exceeds this fraction of the store's size (at least one segment), unless
+ * `keepsWhenQuiet` is set. Idle means that the log grew by less than QUIET_SHARE of a segment in QUIET_MS.
  */
 const BULKY_SHARE = 1 / 8;
 const QUIET_SHARE = 1 / 256;
@@ -67,7 +67,7 @@ export class SnapshotTaker {
   readonly #feed: LogFeed;
   readonly #waits = new CancellableWaits();
   #running: Promise<void> | null = null;
-  /** The state that is being written; null also when the snapshot is given up. */
+  /** The state that is being written, or null if there is none or the snapshot was abandoned. */
   #frozen: FrozenState | null = null;
   /** Called when another snapshot than `before` is in use, and covers `index`. */
   #onUsed: {
@@ -76,7 +76,7 @@ export class SnapshotTaker {
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
   #callers: Caller[] = [];
-  /** For the snapshot that is being written. */
+  /** How many log entries to keep behind the snapshot that is being written. */
   #keepEntries = 0;
   #notBeforeMs = 0;
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
@@ -91,7 +91,7 @@ export class SnapshotTaker {
   /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
   #lastMs = -Infinity;
   #collectedBytes = 0;
-  /** Since when a checkpoint is owed. */
+  /** Since when garbage-collected segments have been waiting for a checkpoint. */
   #owedMs: number | null = null;
 
   constructor(node: NodeContext, feed: LogFeed) {
@@ -109,7 +109,7 @@ export class SnapshotTaker {
     return this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#collectedBytes;
   }
 
-  /** Begins a snapshot if one is due or requested. Called with the chores, after entries are applied. */
+  /** Begins a snapshot if one is due or requested. Called during housekeeping, after entries are applied. */
   update(status: RaftStatus): void {
     const { clock, diskSpace, machine } = this.#node;
     const nowMs = clock.nowMs();
@@ -122,7 +122,7 @@ export class SnapshotTaker {
     this.#owedMs = this.owesCheckpoint ? (this.#owedMs ?? nowMs) : null;
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
-    // Freezing would write them all in one turn.
+    // Wait for deferred deletion records, because freezing would write them all in one long turn.
     if (machine.store.deletions.lackRecords) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
@@ -174,7 +174,7 @@ export class SnapshotTaker {
     });
   }
 
-  /** Called when the log has no disk space. The write "compact" would have to wait for it, perhaps for ever. */
+  /** Rejects waiting callers when the disk is full, because activating a snapshot needs a write that may never finish. */
   diskFull(): void {
     this.#rejectCallers(diskFull());
   }
@@ -186,7 +186,7 @@ export class SnapshotTaker {
     this.#collectedBytes = 0;
   }
 
-  /** As `interrupt`, for the load of a standby. The files of the old store go with the next checkpoint, so one is owed. */
+  /** Abandons the snapshot before a standby's load, and requests a checkpoint so that the old store's files are deleted. */
   replacingStore(): void {
     this.#release();
     this.#collectedBytes = -1;
@@ -200,7 +200,7 @@ export class SnapshotTaker {
     while (this.#running !== null) await this.#running;
   }
 
-  /** `share`: how much the log must have grown, relative to the state. */
+  /** Returns whether the log has grown enough for a snapshot. `share` is the required growth relative to the state. */
   #isDue(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
     const { appliedIndex } = machine;
@@ -219,19 +219,19 @@ export class SnapshotTaker {
     return this.#node.machine.clusterInfo.version >= SEGMENTS_VERSION;
   }
 
-  /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
+  /** Returns whether a checkpoint would allow deleting files: collected segments, or a snapshot from before the cluster version rose. */
   #freesSpace(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isTight ? TIGHT_RECLAIM_MS : RECLAIM_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastMs + pauseMs) return false;
-    // After a compaction, all members collect at the same time (S8).
+    // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
     const isBusy = nowMs < this.#busyMs + RECLAIM_MS;
     const turnMs = (this.#owedMs ?? -Infinity) + shareBefore(status) * RECLAIM_MS;
     if (isBusy && !diskSpace.isTight && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
   }
 
-  /** Returns whether the log takes space that new data needs (I8). Followers may hold it back, so this is tried again now and then. */
+  /** Returns whether to drop the log because disk space is low. Repeats periodically, as followers may still need the log. */
   #mustDropLog({ snapshotIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
@@ -239,11 +239,11 @@ export class SnapshotTaker {
     return nowMs >= this.#lastMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.availableBytes);
   }
 
-  /** Returns whether a snapshot would replace a damaged file (P13). */
+  /** Returns whether a snapshot would replace a damaged file. */
   #mends(nowMs: number): boolean {
     const { storage, machine } = this.#node;
     if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastMs + RECLAIM_MS) return false;
-    // Release 0.1 knows no second snapshot at one index.
+    // Release 0.1 does not support a second snapshot at the same index.
     if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
       return false;
     return this.#mendedThrough(machine.appliedIndex) !== null;
@@ -257,7 +257,7 @@ export class SnapshotTaker {
     return this.#node.storage.fileScrubber?.mendedThrough(index) ?? null;
   }
 
-  /** The last file of the log goes only with its last entry. If another one comes meanwhile, this is tried again. */
+  /** Returns whether an idle server should drop its whole log. That needs every entry to be applied and replicated. */
   #mayDropLog({ lastLogIndex }: RaftStatus, nowMs: number): boolean {
     const { machine, storage, raft, snapshots } = this.#node;
     if (snapshots.keepsWhenQuiet === true) return false;
@@ -324,7 +324,7 @@ export class SnapshotTaker {
         return await this.#waits.until((done) => (this.#onUsed = { index: position.index, before, done }));
       }
     } catch (error) {
-      // At once: after a failed fsync of the directory, the log's next one would succeed in vain (P5).
+      // Stop the node before cleaning up: after a failed directory fsync, the log's next fsync would falsely succeed.
       if (!isTemporary(error)) this.#node.fail(error);
       await writer.abandon();
       if (isTemporary(error)) throw error;
@@ -336,7 +336,7 @@ export class SnapshotTaker {
     return null;
   }
 
-  /** Resolves to false if the snapshot was given up. */
+  /** Writes the snapshot, one section per turn. Resolves to false if it was abandoned. */
   async #writeSections(frozen: FrozenState, writer: SnapshotWriter): Promise<boolean> {
     if (this.#frozen !== frozen) return false;
     if (frozen.segments !== null) await writer.include(frozen.segments);
@@ -351,7 +351,7 @@ export class SnapshotTaker {
     return !this.#waits.isCancelled;
   }
 
-  /** Returns false if the core does not need the snapshot. */
+  /** Tells the core to compact its log. Returns false if the core no longer needs the snapshot. */
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
     const through = Math.max(this.#lastUnneeded(snapshot.index), this.#mendedThrough(snapshot.index) ?? 0);
@@ -387,7 +387,7 @@ export class SnapshotTaker {
   }
 }
 
-/** Only a snapshot of format 4 reads values. */
+/** Returns whether a failed snapshot can be retried. DamagedValue occurs only in format 4, which reads values. */
 function isTemporary(error: unknown): error is RaftKvError {
   return isDiskFull(error) || error instanceof DamagedValue;
 }

@@ -1,6 +1,6 @@
 import type { NodeContext } from "../node-parts.ts";
 
-/** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond` (S6). */
+/** Keeps all snapshots and old entries that a leader sends within `transferBytesPerSecond`. */
 export class TransferRate {
   readonly #node: Pick<NodeContext, "clock" | "snapshots">;
   #nextMs = 0;
@@ -9,7 +9,7 @@ export class TransferRate {
     this.#node = node;
   }
 
-  /** Reserves time to send so many bytes. Returns how many milliseconds from now it begins. */
+  /** Reserves bandwidth for `bytes`. Returns how many milliseconds the caller must wait before sending. */
   reserve(bytes: number): number {
     const { clock, snapshots } = this.#node;
     const nowMs = clock.nowMs();

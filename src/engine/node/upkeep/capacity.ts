@@ -1,6 +1,6 @@
 /**
- * Keeps the store within the quota, the memory and the disk of this member. It only decides what is proposed: it refuses a
- * write or raises an alarm. An entry that is in the log takes effect here as everywhere (D1). compactor.ts makes room before that.
+ * Keeps the store within this member's quota, memory and disk, by refusing proposals or raising an alarm. It never
+ * affects how a committed entry is applied (rule D1). compactor.ts frees space before a limit is reached.
  */
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
@@ -12,27 +12,27 @@ import type { MemberId } from "../../raft/entry.ts";
 import { alarmMemberOf } from "../checks/corruption-alarms.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 
-/** What the machine offers, in bytes. */
+/** The machine's memory and free disk space, in bytes. */
 export interface Resources {
   readonly memoryBytes: number;
-  /** null: not known. */
+  /** The free disk space, or null if it is unknown. */
   readonly freeDiskBytes: number | null;
 }
 
 export type Shortage = "quota" | "memory" | "keyBuffers";
 
-/** For the runtime, the log and the buffers of clients. */
+/** Memory set aside for the runtime, the log and client buffers. */
 const RESERVED_MEMORY_BYTES = 256 * 1024 * 1024;
-/** The ids of versions have 32 bits. */
+/** The hard limit of the index: 2^32 version ids of 64 bytes each. */
 const MAX_INDEX_BYTES = 256 * 1024 ** 3;
-/** The rest is for writes that are on their way. */
+/** New keys are refused above this count, which leaves headroom for writes in flight. */
 const USABLE_KEY_BUFFERS = (7 / 8) * MAX_KEY_BUFFERS;
 
 /** What Capacity needs of its member. */
 export interface CapacityActions {
   /** Gets a command to the leader, and resolves when it is applied or given up. */
   propose(command: Command): Promise<unknown>;
-  /** See PinLimit. */
+  /** Frees all compacted versions, evicting slow readers if necessary (pin-limit.ts). */
   freeCompacted(): Promise<void>;
 }
 
@@ -43,7 +43,7 @@ export class Capacity {
   readonly #actions: CapacityActions;
   #alarming: Promise<unknown> | null = null;
   #resources: Resources | null = null;
-  /** What the segments and the history could take at the last measurement; null: not known. */
+  /** How large the segments and the history could grow on this disk, as last measured. Null if unknown. */
   #diskRoom: { readonly segments: number; readonly history: number } | null = null;
 
   constructor(
@@ -78,17 +78,17 @@ export class Capacity {
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
   }
 
-  /** The quota. Without one, what the disk has room for: etcd's alerts divide by this number. */
+  /** The configured quota, or else the available disk space, because etcd's alerts divide by this number. */
   get quotaBytes(): number {
     return this.#config.space.quotaBytes ?? this.#diskRoom?.segments ?? Number.MAX_SAFE_INTEGER;
   }
 
-  /** The disk space that the history takes, and what is free. */
+  /** The history's current size plus the free disk space. */
   get availableHistoryBytes(): number {
     return this.#diskRoom?.history ?? Infinity;
   }
 
-  /** What the keys of a standby leave of the quota for its history; negative if they exceed it. Infinity at other clusters. */
+  /** A standby's quota minus the size of its live keys, which may be negative. Infinity without a quota or a standby. */
   get standbyRoomBytes(): number {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
@@ -96,7 +96,10 @@ export class Capacity {
     return quotaBytes - (store.byteLength - store.history.byteLength);
   }
 
-  /** Returns whether the quota admits a step with data. The history gives way, and a load replaces the keys. */
+  /**
+   * Returns whether the quota admits a standby step. History can be compacted and a load replaces all keys, so neither
+   * counts.
+   */
   hasRoomFor({ action }: StandbyStep): boolean {
     return action !== "apply" || this.standbyRoomBytes >= 0;
   }
@@ -130,7 +133,7 @@ export class Capacity {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     const shortage = this.keyShortage;
-    // During the alarm the state machine refuses, which also recognises repetitions.
+    // During a NOSPACE alarm, leave the refusal to the state machine, which also recognizes retries.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
     if (command.kind === "standby") return this.hasRoomFor(command.step) ? null : "quota";
@@ -145,7 +148,7 @@ export class Capacity {
   /**
    * Resolves to why a command is refused; null: it may be proposed. Compacted versions do not count. For
    * the quota it raises the alarm NOSPACE, and then resolves to null: the state machine refuses the command, unless it repeats one
-   * that has taken effect (C8).
+   * that has taken effect.
    */
   async refusalOf(command: Command): Promise<"quota" | { readonly message: string } | null> {
     if (this.shortageFor(command) !== null) await this.#actions.freeCompacted();

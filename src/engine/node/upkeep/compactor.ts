@@ -17,18 +17,18 @@ import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
 const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
 
-/** Which part of a full history is compacted at least: little, because freeing it takes time. */
+/** The minimum fraction of a full history to compact at once. It is small because freeing takes time. */
 const COMPACTED_SHARE = 1 / 32;
 
-/** What a change takes in the index. */
+/** The index memory used by one change. */
 export const CHANGE_BYTES = 72;
-/** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
+/** Above this fraction of the index's memory limit, history is compacted, down to MIN_HISTORY_SHARE for watches. */
 const COMPACTING_SHARE = 0.9;
 const MIN_HISTORY_SHARE = 0.05;
 
-/** A compaction ends watches that are behind it, so a retention does not propose one for every revision. */
+/** How often revision-based retention compacts. Compacting at every revision would cancel lagging watches. */
 const REVISION_INTERVAL_MS = 5000;
-/** A period is divided into so many intervals, within the limits below. */
+/** Time-based retention compacts this many times per retention period, within the interval limits below. */
 const INTERVALS = 10;
 const MIN_INTERVAL_MS = 100;
 const MAX_INTERVAL_MS = 360_000;
@@ -39,7 +39,7 @@ export class Compactor implements HistoryOptions {
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "history" | "retention">;
   readonly #capacity: Capacity;
-  /** When this member had which revision, the oldest first. Followers note it too, so a new leader continues where the last one stopped. */
+  /** Samples of the revision over time, oldest first. Followers keep them too, so retention survives a leader change. */
   readonly #seen: { readonly atMs: number; readonly revision: Revision }[] = [];
   #isCompacting = false;
   #timer: Timer | null = null;
@@ -59,8 +59,8 @@ export class Compactor implements HistoryOptions {
   }
 
   /**
-   * How large the history may be now. It leaves as much of the disk free as it takes. At a standby that also holds for the quota,
-   * because the compactions of its source are not copied, and its clients need room after the takeover.
+   * The current size limit of the history: at most as much as remains free on the disk. A standby applies the same rule
+   * to its quota, because its source's compactions are not replicated, and clients need free space after a failover.
    */
   get bytes(): number {
     return Math.min(
@@ -86,11 +86,11 @@ export class Compactor implements HistoryOptions {
     const { history, revision: latest, compactedRevision, reclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.byteLength <= bytes) return;
-    // The history still counts what the last compaction has ended, until that is freed.
+    // Wait until the last compaction's versions are freed, because they still count towards the history's size.
     if (this.#isCompacting || reclaimer.isFreeing) return;
-    // The oldest changes may be smaller than those that came since the last compaction. And a limit can fall.
+    // Compact at least the whole excess, which can be large if recent changes are big or a limit has dropped.
     const share = Math.max(COMPACTED_SHARE, 1 - bytes / history.byteLength, 1 - revisions / history.length);
-    // One revision can have more changes than that.
+    // Advance by at least one revision, because a single revision can hold more changes than the computed share.
     const revision = Math.max(
       history.revisionAfter(Math.ceil(history.length * share)) ?? latest,
       compactedRevision + 1,
@@ -108,7 +108,7 @@ export class Compactor implements HistoryOptions {
     if (revision > Math.max(1, this.#machine.store.compactedRevision)) this.#compact(node, revision);
   }
 
-  /** After a refusal, a later turn or interval proposes the compaction again. */
+  /** Proposes a compaction if this server leads. If it is refused, a later check proposes it again. */
   #compact(node: CompactingNode, revision: Revision): void {
     if (node.status().role !== "leader" || this.#machine.clusterInfo.isCorrupt) return;
     this.#isCompacting = true;

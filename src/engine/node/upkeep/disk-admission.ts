@@ -1,6 +1,6 @@
 /**
- * Decides at the leader whether the disks have room for a command that adds data (I8). All writes pass here, so this is the one
- * place that knows how many bytes are in flight. Followers report their room in their replies, once it is tight.
+ * Decides at the leader whether the disks have space for a command that adds data (rule I8). All writes pass here, so
+ * only the leader knows how many bytes are in flight. Followers report their free space in replies once it is low.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { Command } from "../../kv/commands/command.ts";
@@ -18,9 +18,9 @@ import {
   updateShareOf,
 } from "./disk-policy.ts";
 
-/** A follower that has been silent for so many election timeouts is no help to a majority. */
+/** A follower that has been silent for this many election timeouts does not count towards a majority. */
 const SILENT_TIMEOUTS = 2;
-/** Kubernetes compacts only after it has written this key. So that write passes now and then, whatever other updates have used. */
+/** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
 const COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 
 type Parts = Pick<NodeContext, "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
@@ -34,14 +34,14 @@ export class DiskAdmission {
   readonly #node: Parts;
   readonly #transfer: (to: MemberId) => void;
   readonly #reports = new Map<MemberId, Report>();
-  /** Whether a follower has reported its room. */
+  /** Whether any follower reports low disk space. */
   #isAnyTight = false;
-  /** The room that a majority of the voters has, this leader included. */
+  /** The free space of the followers that this leader needs for a majority. */
   #majorityBytes = Infinity;
-  /** The follower with the most room, if a majority could go on without this leader's disk. */
+  /** The follower with the most free space, if a majority could continue without this leader's disk. */
   #successor: MemberId | null = null;
   #nextTransferMs = 0;
-  /** What small updates have taken since there was last room. It protects the followers, which only report that they have none. */
+  /** The bytes that small writes have taken from the reserve. Counted here because full followers only report 0 free bytes. */
   #updatedBytes = 0;
   #nextCompactorMs = 0;
 

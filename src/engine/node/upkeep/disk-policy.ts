@@ -1,22 +1,23 @@
 /**
- * The thresholds for disk space (I8, I9), as pure functions. The reserve is a file that holds the space which deleting and compacting need on
- * a full disk (storage/fs/reserve.ts). The room is the free space that is left for new data when the reserve is whole.
+ * The thresholds for disk space, as pure functions (rules I8, I9). The reserve is a file that holds the space needed to
+ * delete and compact on a full disk (storage/fs/reserve.ts). Available space is what remains for new data once the
+ * reserve has its full size.
  */
 const MIB = 1024 * 1024;
 
-/** New data is written to the log and to a segment. */
+/** New data takes twice its size on disk: once in the log, and once in a segment. */
 export const COPIES = 2;
-/** With less room, space is given back early. It is about what a member can write between two ordinary checkpoints. */
+/** Below this much available space, files are reclaimed early. It is about what a member writes between two checkpoints. */
 export const TIGHT_BYTES = 256 * MIB;
-/** The reports of followers lag behind the log, so the writes in flight may take only this share of the room. */
+/** Writes in flight may use only this fraction of the available space, because followers' reports lag behind the log. */
 export const IN_FLIGHT_SHARE = 1 / 4;
-/** Followers need this much room to take over. So leadership does not circle among disks that are about equally full. */
+/** The free space that followers need to take over, so that leadership does not circle among equally full disks. */
 export const SUCCESSOR_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may use the reserve. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
-/** So may new keys up to this size, so that a disk which is full for a moment stops little. */
+/** New keys up to this size may also use the reserve, so that a briefly full disk rejects few writes. */
 export const SMALL_ADDITION_BYTES = 1024;
-/** New keys leave this much of the reserve's part for small updates. */
+/** This fraction of the reserve's allowance for small writes is kept for updates of existing keys. */
 export const UPDATES_ONLY = 3 / 4;
 /** The history may always be this large, so that a disk which another program has filled does not end the watches. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
@@ -28,14 +29,14 @@ export const LOW_DISK_BYTES = 16 * MIB;
 /** The part of the reserve for the log, the state file, and the ends of segments that are still in memory. */
 const BASE_UNITS = 2;
 const MAX_CLEANUP_BYTES = 256 * MIB;
-/** Stays free beside the reserve, so that ordinary writes do not draw on it. */
+/** Space left free in addition to the reserve, so that ordinary writes do not draw on it. */
 const MARGIN_UNITS = 1;
-/** With less room, the largest put does not fit. The shortage ends at a higher mark, so that it is logged once. */
+/** Below SHORT_UNITS of available space, the largest put does not fit. The shortage ends at AMPLE_UNITS, to avoid flapping. */
 const SHORT_UNITS = 3;
 const AMPLE_UNITS = 5;
 
 export interface DiskMeasurement {
-  /** Infinity: the file system reports no size. */
+  /** The free disk space, or Infinity if the file system reports no size. */
   readonly freeBytes: number;
   /** The present size of the reserve. */
   readonly heldBytes: number;
@@ -52,7 +53,7 @@ export interface DiskBudget {
   readonly reserveBytes: number;
   readonly fittingBytes: number;
   readonly availableBytes: number;
-  /** What small updates may still take. */
+  /** The space that small updates may still use. */
   readonly updateBytes: number;
   readonly isShort: boolean;
 }
@@ -60,7 +61,7 @@ export interface DiskBudget {
 /** Divides the disk space between the reserve and new data. */
 export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget {
   const { freeBytes, heldBytes, unitBytes } = disk;
-  // Deleting all keys writes a record for each. A collection copies two thirds of a segment, and needs a checkpoint beside the last.
+  // Cleanup needs a deletion record per key, a copy of up to two thirds of a segment, and space for two checkpoints.
   const bytes = disk.liveKeyBytes + (2 / 3) * disk.largestSegmentBytes + 2 * disk.checkpointBytes;
   const cleanupBytes = Math.min(MAX_CLEANUP_BYTES, unitBytes * (BASE_UNITS + Math.round(bytes / unitBytes)));
   const reserveBytes = cleanupBytes + updateShareOf(disk.segmentBytes, unitBytes);
@@ -80,12 +81,12 @@ export function updateShareOf(segmentBytes: number, unitBytes: number = MIB): nu
   return unitBytes * Math.min(32, 1 + Math.floor(segmentBytes / (32 * unitBytes)));
 }
 
-/** Returns the size above which the log is dropped on a tight disk. */
+/** Returns the log size above which the log is dropped when disk space is low. */
 export function tightLogBytes(availableBytes: number): number {
   return Math.max(MIB / 4, availableBytes / 2);
 }
 
-/** Returns the size of a log file on a small disk, and otherwise undefined. The log gives its space back in whole files. */
+/** Returns a reduced log file size for a small disk, or undefined. Log space can only be freed in whole files. */
 export function logFileBytes(diskBytes: number): number | undefined {
   return diskBytes > 0 && diskBytes < 1024 * MIB ? Math.ceil(diskBytes / 64) : undefined;
 }

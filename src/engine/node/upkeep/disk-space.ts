@@ -6,14 +6,14 @@ import { TIGHT_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
-/** Knows from the server's writes whether the disk is full (P6), and when to repeat a write that was refused. */
+/** Tracks whether the disk is full, based on failed writes, and schedules their retries. */
 export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
   availableBytes = Infinity;
   isShort = false;
   /** What is left of the part of the reserve that small updates may use. Set by reserve-keeper.ts. */
   updateBytes = Infinity;
-  /** A leader's snapshot has found no space, and no chunk has fitted since. Set by snapshot-receiver.ts. */
+  /** Whether the last attempt to store a leader's snapshot failed for lack of space. Set by snapshot-receiver.ts. */
   hasRefusedSnapshot = false;
   /** Gets each measurement of reserve-keeper.ts. null: the file system reports no size. */
   onMeasured: (freeBytes: number | null) => void = () => {};
@@ -42,7 +42,7 @@ export class DiskSpace {
     return this.isShort || this.hasRefusedSnapshot || (this.#isFull && !this.#lacksDescriptors);
   }
 
-  /** Whether space must be given back early, and the leader must know the room. */
+  /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
   get isTight(): boolean {
     return this.availableBytes < TIGHT_BYTES;
   }

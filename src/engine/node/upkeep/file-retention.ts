@@ -1,12 +1,12 @@
 /**
- * Tells the retention rule (storage/retention/retention-rule.ts) who holds the files that checkpoints have replaced. In this order:
+ * Tells the retention rule (storage/retention/retention-rule.ts) what still needs the files that checkpoints have replaced, by priority:
  *
- *   a repair     The log has copies of values. It is held while a segment is damaged, and at the only voter until the segments are read back (P15).
+ *   a repair     The log has copies of values. It is held while a segment is damaged, and at the only voter until the segments are read back.
  *   an archive   From the first entry that it lacks, however long its agent is silent.
  *   a follower   From the first entry that it lacks, until a snapshot costs less.
- *   a copy       A tool that copies the directory lists it first. Without a listed file, the copy has neither that nor its replacement (P20).
+ *   a copy       A tool that copies the directory lists it first. Without a listed file, the copy has neither that nor its replacement.
  *
- * No hold is written down. After a start, the files that are left show what was held, and they stay until the holders are known again.
+ * Holds are not persisted. After a start, the files that are left show what was held, and they stay until the holders are known again.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import { votersOf } from "../../raft/configuration.ts";
@@ -25,21 +25,21 @@ import type { HoldOptions, NodeContext } from "../node-parts.ts";
 const MIB = 1024 * 1024;
 
 const DEFAULT_HOLDS: HoldOptions = { budgetBytes: 512 * MIB, copyMs: 10_000 };
-/** The budget of a large store, whose snapshots and copies take longer. */
+/** In a large store, held files may use this fraction of the data size, because snapshots and copies take longer. */
 const DATA_SHARE = 1 / 4;
-/** A follower catches up from the log of so many checkpoints, even if the data is smaller. */
+/** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
 const CATCH_UP_CHECKPOINTS = 4;
 
-/** Damage can last, and must not take the whole budget from the archives. */
+/** Repairs may hold only this fraction of the budget, so that lasting damage does not displace the archives' files. */
 const REPAIR_SHARE = 1 / 2;
 
-/** No member knows whether a copy is running. So a copy gets only this share of the budget for log files, and little of the free space. */
+/** Files held for external directory copies get little of the budget and free space, because no copy may be running. */
 const COPY_SHARE = 1 / 4;
 const COPY_FREE_SHARE = 1 / 16;
 const COPIED_BYTES_PER_MS = 20_000;
 
 const SWEEP_MS = 1000;
-/** Between two pieces that are read back: at most 200 MB/s. */
+/** The pause between two chunks when segments are read back for verification: at most 200 MB/s. */
 const READ_BACK_MS = 5;
 
 /** Returns the size of the old log files above which a follower that lacks the entry `from` gets the snapshot. */
@@ -86,8 +86,8 @@ export class FileRetention implements RetentionPolicy {
       budgetBytes,
     );
     for (const hold of dropped) this.#report(hold, budgetBytes);
-    // The segments are read back as late as possible, so that the log outlasts all damage until its last moment.
-    // Unchecked files are served first, so they must be checked before they leave no budget for a new file.
+    // Verify segments as late as possible, so that the log can repair any damage up to its deletion. But unverified log
+    // files have priority in the budget, so verify before they crowd out new files.
     const unchecked = files.filter((file) => file.lastIndex > this.#readBackIndex);
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
     this.#isReadBackDue =
@@ -98,13 +98,13 @@ export class FileRetention implements RetentionPolicy {
     return toDelete;
   }
 
-  /** Called with the chores. A disk that is full gets the space back at once. */
+  /** Deletes held files at once if the disk is full. Called during housekeeping. */
   update(): void {
     if (!this.#files.isEmpty && !this.#isStopped && this.#budgetBytes() === 0)
       this.#files.sweep().catch(this.#node.fail);
   }
 
-  /** Resolves when this object no longer uses the storage. Only the files of lasting holds stay. */
+  /** Releases the holds for directory copies, and resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
@@ -120,14 +120,14 @@ export class FileRetention implements RetentionPolicy {
     return votersOf(this.#node.raft.status().configuration).length === 1;
   }
 
-  /** The files never take more of the disk than they leave for new data. */
+  /** Returns the disk budget for held files, which never exceeds the space left for new data. */
   #budgetBytes(): number {
     const { isExhausted, availableBytes } = this.#node.diskSpace;
     if (isExhausted) return 0;
     return Math.min(availableBytes, Math.max(this.#options.budgetBytes, DATA_SHARE * this.#dataBytes));
   }
 
-  /** The oldest files are the most likely to be from before the damage. */
+  /** Returns the holds for value repair. They keep the oldest log files, which most likely predate the damage. */
   #repairHolds(budgetBytes: number): readonly Hold[] {
     // The only voter has no other copy, so its repair comes before any archive.
     const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
@@ -137,7 +137,7 @@ export class FileRetention implements RetentionPolicy {
     return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
   }
 
-  /** Holders that are known to lack an entry come first. The others may lack any, and keep the newest files. */
+  /** Returns the holds of archives and followers. Those with a known position come first, and the rest keep the newest files. */
   #readerHolds(): readonly Hold[] {
     const { raft } = this.#node;
     const known: Hold[] = [];
@@ -151,7 +151,7 @@ export class FileRetention implements RetentionPolicy {
       else
         known.push(logHold(`member ${id}`, promised + 1, maxCatchUpBytes(this.#node, promised + 1), "none"));
     }
-    // This member may be elected. After its start, it also may not have replayed the names of the archives yet.
+    // Without a leader, keep the log: this member may be elected, or may not have replayed the list of archives yet.
     if (raft.leaderId === null) unknown.push(logHold(null, 1, Infinity, "newest"));
     // Once the first file of a hold is gone, the later ones are of no use to it.
     return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
@@ -197,7 +197,7 @@ export class FileRetention implements RetentionPolicy {
     });
   }
 
-  /** Resolves to the pause before the next step. */
+  /** Verifies segments if that is due, and deletes unneeded files. Resolves to the delay before the next step. */
   async #step(): Promise<number> {
     if (this.#isReadBackDue) {
       try {

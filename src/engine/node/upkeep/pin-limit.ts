@@ -1,24 +1,24 @@
 /**
- * A client that reads slowly pins revisions, and keeps this member from freeing them after a compaction. Such pins give way before
- * the store reaches a limit (W8). The client's watch then ends as compacted, and its range or backup fails.
+ * Evicts slow readers before the store reaches a limit (rule W8). Their pins keep compacted revisions from being freed.
+ * An evicted watch is cancelled as compacted, and an evicted range or backup fails.
  */
 import type { Pins, Pressure } from "../../kv/store/pins.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-/** Of the quota, the memory or the disk. Above the share at which the history is compacted, and below that of etcd's alert. */
+/** The usage of quota, memory or disk at which pins are evicted: above the compaction threshold, below etcd's alert. */
 const NEAR_SHARE = 0.92;
 
-/** How much of its remaining room a store may use up under a pin. So one that is almost full anyway still serves large answers. */
+/** A pinned store may use up this fraction of its remaining space, so a nearly full store can still serve large responses. */
 const ROOM_SHARE = 1 / 4;
 
 /**
  * How much a full history may grow under a pin, as a share of its limit. One revision can exceed the limit by itself, and
- * watches need time to send it (W7).
+ * watches need time to send it.
  */
 const GROWTH_SHARE = 1 / 8;
 
-/** Asking visits all pins, and a backup that makes progress may keep its pin. */
+/** The pause after an eviction attempt that released nothing. Each attempt visits all pins, and an active backup may refuse. */
 const REPEAT_MS = 100;
 
 /** How long a write waits for compacted versions to be freed. A client waits 7 s in all. */
@@ -33,9 +33,9 @@ interface HistorySize {
 
 export class PinLimit {
   readonly #node: Parts;
-  /** Of stores that a snapshot has replaced. */
+  /** The pins of stores that a snapshot has replaced. */
   #retired: Pins[] = [];
-  /** The store when pins began to keep compacted versions; null: they keep none. */
+  /** The store's size when pins began to block the freeing of compacted versions, or null if none do. */
   #whenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
   #waiting: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
   #nextPressMs = 0;
@@ -44,7 +44,7 @@ export class PinLimit {
     this.#node = node;
   }
 
-  /** Called before a snapshot replaces the store. */
+  /** Keeps tracking the current store's pins. Called before a snapshot replaces the store. */
   retire(): void {
     this.#retired.push(this.#node.machine.store.segments.pins);
   }
@@ -69,7 +69,7 @@ export class PinLimit {
     this.#waiting = null;
   }
 
-  /** Called after the store's upkeep. */
+  /** Evicts slow readers if the store is near a limit. Called after each step of store maintenance. */
   update(): void {
     const { machine, history: limits, clock, wake, onEvent } = this.#node;
     const { reclaimer, compactedRevision, history, segments } = machine.store;

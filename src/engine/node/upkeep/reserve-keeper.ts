@@ -1,11 +1,11 @@
-/** Measures the disk, and applies the budget of disk-policy.ts: it resizes the reserve, and publishes the room (I8). */
+/** Measures the disk, resizes the reserve file according to disk-policy.ts, and publishes the available space (rule I8). */
 import type { Reserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { COPIES, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
 const MEASURE_MS = 1000;
 const TIGHT_MEASURE_MS = 100;
-/** The disk is also measured when new data has taken this share of the room: several members may use one disk. */
+/** Measure again after writing this fraction of the available space, because several members may share a disk. */
 const MEASURE_SHARE = 1 / 16;
 
 type Parts = Pick<NodeContext, "machine" | "storage" | "diskSpace" | "clock" | "wake" | "fail" | "onEvent">;
@@ -15,7 +15,7 @@ export class ReserveKeeper {
   readonly #reserve: Reserve;
   #measuring: Promise<void> | null = null;
   #dueMs = 0;
-  /** The room at the last measurement, and the size of the segments before it. */
+  /** The available space and the size of the segments at the last measurement. */
   #availableBytes = Infinity;
   #segmentBytes = 0;
   #isStopped = false;
@@ -33,7 +33,7 @@ export class ReserveKeeper {
     if (this.#node.clock.nowMs() >= this.#dueMs) this.#measure();
   }
 
-  /** Called with the chores, after entries are applied. */
+  /** Subtracts newly written data from the available space. Called during housekeeping. */
   update(): void {
     const { machine, diskSpace } = this.#node;
     const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);
@@ -81,7 +81,7 @@ export class ReserveKeeper {
     diskSpace.onMeasured(disk.freeBytes === Infinity ? null : disk.freeBytes);
     let budget = diskBudget(disk, diskSpace.isShort);
     if (reserve.size !== budget.reserveBytes) {
-      // A write may draw on the reserve before the resizing begins.
+      // Recompute the budget, because a write may have drawn on the reserve since the measurement.
       await reserve.resize((heldBytes) => {
         budget = diskBudget({ ...disk, heldBytes }, diskSpace.isShort);
         return budget.fittingBytes;

@@ -8,27 +8,27 @@ import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { PinLimit } from "./pin-limit.ts";
 
-/** Between two chunks that are collected: at most 128 MB/s. */
+/** The pause between two garbage-collected chunks, which limits collection to 128 MB/s. */
 const COLLECT_PAUSE_MS = 2;
-/** After a write that found the disk full. */
+/** The retry delay after a write fails on a full disk. */
 const RETRY_MS = 500;
-/** A file is written back when it has grown by so many chunks. An fsync of the log may have to wait until the disk has taken them. */
+/** Start writeback after this many new chunks, because a backlog of dirty pages can delay the log's fsync. */
 const WRITE_BACK_CHUNKS = 1.5;
-/** While segments are being written, puts may copy so many chunks of the values that they keep. */
+/** Applying pauses when puts with `ignore_value` have copied this many chunks during one segment write. */
 const MAX_COPIED_CHUNKS = 16;
 
 export class StoreUpkeep {
   readonly pinLimit: PinLimit;
   readonly #node: NodeContext;
-  /** Of stores that a snapshot has replaced, until their last readers have ended. */
+  /** The segments of replaced stores, kept until their last readers finish. */
   #retired: SegmentSet[] = [];
-  /** Of the machine's `nextStore`. */
+  /** The segments of the store that a standby's load is building. */
   #next: SegmentSet | null = null;
   #spilling: Promise<void> | null = null;
   /** The store's `copiedBytes` when `#spilling` began. */
   #copiedBeforeSpill = 0;
   #writingBack: Promise<void> | null = null;
-  /** Set while nothing is written, and while nothing is collected. */
+  /** While set, `#retry` suspends segment writes, and `#pause` suspends garbage collection. */
   #retry: Timer | null = null;
   #pause: Timer | null = null;
   #isStopped = false;
@@ -39,8 +39,8 @@ export class StoreUpkeep {
   }
 
   /**
-   * Called at the beginning of a turn with chores, and of the next one: results of the last turn have been read or pinned by then.
-   * `owesCheckpoint`: collected segments still take their space. On a tight disk, the next collection waits for that.
+   * Runs one step of store maintenance at the start of a turn, when the last turn's results have been read or pinned.
+   * `owesCheckpoint` means that collected segments still occupy the disk. If space is low, collection waits for them.
    */
   update(owesCheckpoint: boolean = false): void {
     const { machine, clock, wake, diskSpace, fail, meter } = this.#node;
@@ -76,7 +76,7 @@ export class StoreUpkeep {
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Whether applying must wait for the disk. Otherwise the load of a standby, or the values that puts keep, would pile up in memory. */
+  /** Whether applying must wait for segment writes, so that a standby's load or copied values do not pile up in memory. */
   get isBehind(): boolean {
     if (this.#hasManyCopies) return true;
     return (
@@ -85,14 +85,14 @@ export class StoreUpkeep {
     );
   }
 
-  /** False between the attempts on a full disk, because later entries may free space. */
+  /** Whether too many copied values await writing. False between retries on a full disk, as later entries may free space. */
   get #hasManyCopies(): boolean {
     if (this.#spilling === null) return false;
     const { counts, segments } = this.#node.machine.store;
     return counts.copiedBytes - this.#copiedBeforeSpill > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes;
   }
 
-  /** Called before the store is replaced. */
+  /** Retires the current store's segments and pins, before the store is replaced. */
   retire(): void {
     if (this.#next === this.#node.machine.store.segments) this.#next = null;
     this.#retireSegments(this.#node.machine.store.segments);
