@@ -2,12 +2,12 @@ import type { KeyVersion, Revision } from "../kv/key-version.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-reader.ts";
 
 /**
- * Changes in the history, in their order. Neighbours take two numbers together, so the deletion of a range takes next to no memory.
- * They can be read until the turn ends, or under a pin of the revision before the first one.
+ * An ordered list of changes in the history, stored as runs, so a range deletion takes almost no memory. The changes
+ * are readable until the turn ends, or while the revision before the first one is pinned.
  */
 export class ChangeList {
   readonly store: StoreReader;
-  /** Changes up to this revision are shown without the versions that they have replaced. */
+  /** Changes up to this revision have no previous version (`prev_kv`), because it is compacted. */
   readonly #compactedRevision: Revision;
   /** The first change of each run, and the one after its last. */
   readonly #runs: ChangeNumber[] = [];
@@ -22,12 +22,12 @@ export class ChangeList {
     return this.#length;
   }
 
-  /** The list must not be empty. */
+  /** The revision of the first change. The list must not be empty. */
   get firstRevision(): Revision {
     return this.store.history.revisionOf(this.#runs[0] as ChangeNumber);
   }
 
-  /** The list must not be empty. */
+  /** The revision of the last change. The list must not be empty. */
   get lastRevision(): Revision {
     return this.store.history.revisionOf((this.#runs.at(-1) as ChangeNumber) - 1);
   }
@@ -45,7 +45,7 @@ export class ChangeList {
     this.add(this.store.history.changeOf(id));
   }
 
-  /** Returns whether both lists show the same. */
+  /** Returns whether both lists would produce the same events. */
   equals(other: ChangeList): boolean {
     if (this === other) return true;
     const isAlike = this.store === other.store && this.#compactedRevision === other.#compactedRevision;
@@ -56,7 +56,7 @@ export class ChangeList {
     );
   }
 
-  /** Returns an empty list for some of these changes. */
+  /** Returns an empty list with the same store and compacted revision. */
   empty(): ChangeList {
     return new ChangeList(this.store, this.#compactedRevision);
   }
@@ -79,7 +79,7 @@ export class ChangeList {
     if (modRevision <= this.#compactedRevision || store.numberOf(id, "createRevision") === modRevision)
       return null;
     let former = store.formerIdOf(id);
-    // etcd can change a key twice in one revision.
+    // Skip versions of the same revision, because an etcd transaction can change a key twice.
     while (former !== null && store.numberOf(former, "modRevision") === modRevision)
       former = store.formerIdOf(former);
     return former;

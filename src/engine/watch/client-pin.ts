@@ -5,7 +5,7 @@ import type { Clock, Timer } from "../../base/clock.ts";
 
 const CHECK_MS = 60_000;
 
-/** How many checks in a row may find that the pin keeps what the store would free. */
+/** A pin expires after this many consecutive checks find that it holds compacted or replaced data. */
 const MAX_OVERDUE_CHECKS = 5;
 
 /**
@@ -37,12 +37,12 @@ export class ClientPin {
     this.#planCheck();
   }
 
-  /** False when it has expired, or was released. */
+  /** Whether the pin has neither expired nor been released. */
   get isHeld(): boolean {
     return this.#unpin !== null;
   }
 
-  /** Lets go of what only earlier revisions need. */
+  /** Moves the pin forward, so that earlier revisions can be freed. */
   moveTo(revision: Revision): void {
     const unpin = this.#unpin;
     if (unpin === null) return;

@@ -1,4 +1,4 @@
-/** Finds the ranges that contain a key: a treap in the order of the ranges, whose nodes know the highest end below them. */
+/** An interval tree that finds the ranges containing a key. It is a treap whose nodes store their subtree's highest end. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { KeyRange } from "../kv/key-range.ts";
 
@@ -30,7 +30,7 @@ export class RangeIndex<T> {
     return null;
   }
 
-  /** The range must not be in the index. */
+  /** Adds a range, which must not be in the index yet. */
   add({ start, end }: KeyRange, value: T): void {
     this.#priority ^= this.#priority << 13;
     this.#priority ^= this.#priority >>> 17;

@@ -11,9 +11,9 @@ export interface WatchReceiver {
   readonly isDrained: boolean;
   /** Calls `action` soon, when `isDrained` is true, or never if the client is gone. */
   whenDrained(action: () => void): void;
-  /** Sends the next changes: all of one or more revisions. `revision` is what the client learns of the store. */
+  /** Sends the changes of one or more whole revisions. `revision` goes into the response header. */
   send(changes: ChangeList, revision: Revision): void;
-  /** All changes so far were sent. */
+  /** Called when the watch has caught up with the store. */
   caughtUp(): void;
   /** The watch has ended, because the changes that the client needs next were compacted. */
   compacted(compactedRevision: Revision): void;
@@ -32,7 +32,7 @@ export class RangeWatch implements Watch {
   /** The part of the history that is being read. */
   #reading: Steps<void> | null = null;
 
-  /** `startRevision`: 0 stands for the next one. It can be in the future. */
+  /** `startRevision` may be in the future. 0 means the next revision. */
   constructor(hub: WatchHub, range: KeyRange, startRevision: Revision, receiver: WatchReceiver) {
     this.range = range;
     this.#hub = hub;
@@ -57,7 +57,7 @@ export class RangeWatch implements Watch {
     return this.#state === "inStep" && this.#next <= revision + 1;
   }
 
-  /** The receiver has dropped the changes from a revision on. */
+  /** Restarts the watch at `revision`, after the receiver has dropped the changes from there on. */
   rewind(revision: Revision): void {
     this.#next = revision;
     this.#unpin();
@@ -73,7 +73,7 @@ export class RangeWatch implements Watch {
       this.#next = revision + 1;
       this.#receiver.send(wanted, wanted.lastRevision);
     } else {
-      // The client reads too slowly. It continues from here when it has room.
+      // The client is too slow. The watch resumes from the history when the client's buffer drains.
       this.#hub.remove(this);
       this.#next = wanted.firstRevision;
       this.#pin = this.#hub.pinChanges(this.#next);
@@ -86,7 +86,7 @@ export class RangeWatch implements Watch {
     this.#catchUp();
   }
 
-  /** Whether the next changes are gone. Drops a pin that keeps them no longer. */
+  /** Returns whether the next changes are compacted. Releases a pin that has expired, or whose store was replaced. */
   #isCompacted(): boolean {
     const { store } = this.#hub;
     if (this.#pin?.isHeld === true && this.#pin.store === store) return false;
@@ -113,7 +113,7 @@ export class RangeWatch implements Watch {
     } else this.#receiver.whenDrained(() => this.#readOn());
   }
 
-  /** Takes a step in the history. It may have been compacted meanwhile. */
+  /** Runs one step of catching up from the history, unless that was compacted meanwhile. */
   #readOn(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {

@@ -1,11 +1,13 @@
 /**
- * Tells watches of changes. A watch is in step or behind:
+ * Delivers changes to watches. A watch is in one of two states, which etcd calls synced and unsynced:
  *
- *   in step   it has got every change up to the hub's revision. The hub finds the watches of each new change by its key.
- *   behind    it began in the past, or its client reads slowly. It reads the history at its own speed until it is in step.
+ * - "inStep": it has every change up to the hub's revision. The hub finds the watches for each new change by its key.
+ * - "behind": it began in the past, or its client is slow. It reads the history at its own speed until it is synced.
  *
- * So a change costs nothing for the watches that it does not concern, and a slow client holds no memory. Many changes, or many
- * watches, take several turns. Meanwhile the hub is behind the store, and a pin keeps the changes that it has not told.
+ * So a change costs nothing for unrelated watches, and a slow client needs no buffer. Delivering many changes takes
+ * several turns, during which a pin keeps the undelivered ones.
+ *
+ * Example: at revision 100, a watch starts from 90. It reads 90 to 100 from the history, and the hub then pushes 101.
  */
 import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
@@ -19,17 +21,17 @@ import { RangeIndex } from "./range-index.ts";
 
 const MAX_SLICE_BYTES = 512 * 1024;
 
-/** Telling a watch takes as long as handling so many keys. */
+/** In a step's budget, notifying one watch counts as this many keys. */
 const WATCH_KEYS = 16;
 
 export interface Watch {
   readonly range: KeyRange;
   /**
-   * Called for a watch that is in step, with all its changes of one or more revisions up to `revision`. Others get the same list. It
-   * may have changes from before the watch was added, and after a snapshot some that the watch has got already.
+   * Delivers whole revisions up to `revision` to a synced watch. The list is shared with other watches. It may include
+   * changes from before the watch was added, or, after a snapshot, ones that were already delivered.
    */
   changed(changes: ChangeList, revision: Revision): void;
-  /** Called when changes may be missing: the watch is not in step any more, and must read the history. */
+  /** Called when changes may be missing: the watch is no longer synced, and must read the history. */
   fellBehind(): void;
 }
 
@@ -39,10 +41,10 @@ export interface Turns {
   add(task: { run(): void }, owner: object): void;
 }
 
-/** All that have the same range. */
+/** The watches on one key range. */
 type Watches = Set<Watch>;
 
-/** The work on the changes of one store. */
+/** A delivery in progress, and the store whose changes it reads. */
 interface Telling {
   readonly store: StoreReader;
   readonly steps: Steps<void>;
@@ -50,15 +52,15 @@ interface Telling {
 
 export class WatchHub {
   readonly maxSliceBytes: number;
-  /** Only metrics read these. */
+  /** Counters for metrics. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
-  /** Called when a standby has loaded a snapshot. They must end their watches, because it may be of another history. */
+  /** Listeners for a standby's full load. They must cancel their watches, because the new data may have another history. */
   readonly onLoad = new Set<() => void>();
   #loads: number;
   readonly #machine: StateReader;
   readonly #turns: Turns | null;
   readonly #index = new RangeIndex<Watches>();
-  /** All changes up to here were told. */
+  /** All changes up to this revision have been delivered. */
   #toldRevision: Revision;
   #telling: Telling | null = null;
   readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
@@ -72,7 +74,7 @@ export class WatchHub {
     this.#loads = machine.clusterInfo.standby?.loads ?? 0;
   }
 
-  /** The watch is in step from now on: it must have got every change of the store. */
+  /** Registers a watch as synced. It must already have received every change in the store. */
   add(watch: Watch): void {
     const same = this.#index.get(watch.range);
     if (same?.has(watch) !== true) this.counts.inStep += 1;
@@ -90,7 +92,7 @@ export class WatchHub {
     return this.#machine.store;
   }
 
-  /** The last revision that all watches in step know. */
+  /** The last revision delivered to all synced watches. */
   get revision(): Revision {
     return this.#toldRevision;
   }
@@ -100,13 +102,13 @@ export class WatchHub {
     return new ClientPin(this.#machine, this.#turns?.clock ?? null, first - 1);
   }
 
-  /** Calls `action` when the watches in step know the store's present revision. */
+  /** Calls `action` once the store's current revision has been delivered to all synced watches. */
   whenTold(action: () => void): void {
     if (this.#toldRevision >= this.store.revision) action();
     else this.#waiting.push([this.store.revision, action]);
   }
 
-  /** Called after each turn that has applied entries, and before a compaction. */
+  /** Starts delivering new changes. Called after each turn that applied entries, and before a compaction. */
   applied(): void {
     const { store } = this;
     const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
@@ -140,7 +142,7 @@ export class WatchHub {
 
   *#tell(store: StoreReader): Steps<void> {
     const pace = new Pace(store.stepKeys);
-    // A snapshot from the leader has taken the place of these changes.
+    // After a snapshot from the leader, the next undelivered changes may already be compacted.
     const hasGap = this.#toldRevision + 1 < store.compactedRevision;
     let unpin = store.pin(this.#toldRevision);
     try {
@@ -149,7 +151,7 @@ export class WatchHub {
         const concerned = new Map<Watches, ChangeList>();
         const revision = yield* this.#match(store, concerned, pace);
         for (const [watches, changes] of concerned) {
-          // A copy: a watch may be removed and added again meanwhile, and a Set would yield it again.
+          // Iterate over a copy, because a Set would yield a watch again if it is removed and re-added meanwhile.
           for (const watch of Array.from(watches)) {
             if (watches.has(watch)) watch.changed(changes, revision);
             if (pace.spend(WATCH_KEYS)) yield;
