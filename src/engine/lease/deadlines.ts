@@ -1,4 +1,4 @@
-/** When something ends. `position` is its place in the heap; -1: it is not in it. */
+/** An item of the deadline heap. `position` is its heap index, or -1 if it is not in the heap. */
 export interface Deadline {
   endsAtMs: number;
   position: number;
@@ -42,7 +42,7 @@ export class Deadlines<T extends Deadline> {
     return (this.#heap[position] as T).endsAtMs;
   }
 
-  /** Returns the position that has become free. */
+  /** Moves an item within the heap, and returns the vacated position. */
   #move(from: number, to: number): number {
     const item = this.#heap[from] as T;
     this.#heap[to] = item;

@@ -10,35 +10,34 @@ import { PendingRevocations } from "./pending-revocations.ts";
 
 const CHECK_MS = 500;
 
-/** A longer time between two checks does not count: the process was stalled, and renewals may be waiting in its sockets. */
+/** Leases age by at most this much between two checks. A longer gap is a process stall, and renewals may be queued in sockets. */
 const MAX_COUNTED_MS = 2 * CHECK_MS;
 
-/** How many leases a new leader looks at in one turn, and how long it pauses then. */
+/** A new leader starts the timers of this many leases at a time, with a pause between batches. */
 const STEP_LEASES = 2048;
 const STEP_PAUSE_MS = 1;
 
-/** How many leases are revoked at a time. The queue of a leader has 4,096 places, which clients need, too. */
+/** The limit on in-flight revocations. It leaves most of the leader's 4,096 proposal slots to clients. */
 const MAX_REVOKING = 1000;
 
 /**
- * Ends leases that were not renewed. A lease whose time is over cannot be renewed any more, and the leader proposes to revoke
- * it until it is gone.
+ * Expires leases. An expired lease cannot be renewed, and the leader proposes its revocation until that is applied.
  *
- * Only the leader knows when leases were renewed. A new leader gives every lease its whole time again, or what the last
- * saved TTL has left it, so that a change of leaders never shortens one.
+ * Only the leader knows when leases were renewed. A new leader restarts each lease with its full TTL, or with its last
+ * saved TTL, so a leader change never shortens a lease.
  */
 export class LeaseClock {
-  /** Only metrics read these. */
+  /** Counters for metrics. */
   readonly counts = { renewed: 0, expired: 0 };
   readonly #node: Pick<Node, "status" | "execute" | "entryAt">;
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "appliedIndex">;
   readonly #clock: Clock;
   readonly #savedTtls: SavedTtls;
   readonly #revocations: PendingRevocations;
-  /** When the last check ran, and how much of the time until then does not count. */
+  /** When the last check ran, and the total stall time, which does not age leases. */
   #checkedMs = Infinity;
   #stalledMs = 0;
-  /** null while this server does not lead. */
+  /** The lease deadlines, or null while this server is not the leader. */
   #times: LeaseTimes | null = null;
   /** The term for which `#times` holds. */
   #term: number | null = null;
@@ -74,7 +73,7 @@ export class LeaseClock {
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
-  /** Keeps leases from ending while their renewals wait for an answer. This promises nothing, so any leader may do it. */
+  /** Extends leases while their renewals are pending. Nothing is promised to clients, so leadership need not be confirmed. */
   extend(ids: readonly LeaseId[]): void {
     const term = this.#leadingTerm();
     if (term === null) return;
@@ -83,7 +82,7 @@ export class LeaseClock {
   }
 
   /**
-   * Gives the lease its whole time again. Returns the time in seconds; 0 if the lease does not exist or has ended. Only a
+   * Resets a lease to its full TTL. Returns the TTL in seconds; 0 if the lease does not exist or has ended. Only a
    * server that has just confirmed its leadership may call this, and it must wait for `undoSavedTtl` before it answers.
    */
   renew(id: LeaseId): number {
@@ -102,8 +101,8 @@ export class LeaseClock {
   }
 
   /**
-   * For a lease that was renewed in this turn. Resolves to whether every later leader will honour the renewal; null: that is so
-   * already, because the lease has no saved TTL.
+   * Clears the saved TTL of a lease that was renewed in this turn, so that later leaders honour the renewal. Resolves
+   * to whether that was committed. Returns null if the lease has no saved TTL.
    */
   undoSavedTtl(id: LeaseId): Promise<boolean> | null {
     const term = this.#leadingTerm();
@@ -113,7 +112,7 @@ export class LeaseClock {
     return saving === null ? null : this.#savedTtls.undo(saving);
   }
 
-  /** Returns how many whole seconds are left of the lease. Only for a server that leads, as `renew`. */
+  /** Returns the remaining TTL in whole seconds. The caller must have confirmed its leadership. */
   remainingSeconds(id: LeaseId): number {
     const lease = this.#machine.store.leases.get(id);
     return lease === null ? 0 : Math.max(0, Math.floor(this.#remainingMs(lease) / 1000));
@@ -142,7 +141,7 @@ export class LeaseClock {
     while (this.#revoking < MAX_REVOKING) {
       const time = times.takeEnded();
       if (time === null) break;
-      // The command names only the id. Behind another revocation, it could end a newer lease with that id.
+      // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
       revoked ??= this.#revocations.after(this.#machine.appliedIndex);
       if (revoked.has(time.lease.id)) {
         skipped.push(time);
@@ -161,11 +160,11 @@ export class LeaseClock {
     times.putBack(time);
     if (outcome.kind !== "done") return;
     this.counts.expired += Number(outcome.result.kind === "applied");
-    // More leases may have ended than are revoked at a time. They do not wait for the next check.
+    // Refill at half capacity, so that a backlog of expired leases does not wait for the next check.
     if (this.#revoking === MAX_REVOKING / 2) this.#revokeEnded();
   }
 
-  /** Returns the time as leases count it. */
+  /** Returns the monotonic time, excluding process stalls. */
   #nowMs(): number {
     return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_COUNTED_MS) - this.#stalledMs;
   }
@@ -174,9 +173,9 @@ export class LeaseClock {
     return this.#presentTimes().of(lease).endsAtMs - this.#nowMs();
   }
 
-  /** null also until this leader has applied its no-op: it may know a saved TTL, but not the entry that has undone it. */
+  /** Returns the term if this server leads and has applied its no-op, else null. Before that, saved TTLs may be stale. */
   #leadingTerm(): number | null {
-    // Leases get their whole time when the standby opens.
+    // Leases do not expire on a standby. They start with their full TTL when it is promoted.
     if (this.#machine.clusterInfo.isStandby) return null;
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;

@@ -6,37 +6,37 @@ import { Deadlines, type Deadline } from "./deadlines.ts";
 
 export interface LeaseTime extends Deadline {
   readonly lease: Lease;
-  /** When its remaining time is saved next; null for a short lease. */
+  /** The schedule for saving the remaining TTL, or null for a short lease. */
   readonly saving: SavingTime | null;
 }
 
 /** What a leader knows of the saved TTLs of a long lease. */
 export interface SavingTime extends Deadline {
   readonly lease: Lease;
-  /** Counts the saved TTLs that may have reached the log, and how many of them a committed reset has followed. */
+  /** How many TTL saves may have reached the log, and how many of those a committed reset has cleared. */
   proposed: number;
   undone: number;
 }
 
-/** Shorter leases are mostly renewed all the time, and giving them their whole time again delays little. */
+/** Only leases with at least this TTL are saved. Restarting a shorter one after a leader change delays its expiry little. */
 const LONG_SECONDS = 120;
 
-/** After a change of leaders, a client needs a moment to find the new one. */
+/** The lowest TTL that is saved, so that a client has time to find the new leader and renew. */
 const MIN_SAVED_SECONDS = 5;
 
-/** A lease that is not renewed is saved 30 times, but not more often than every 10 s, and at least every 5 minutes. */
+/** Returns how often a lease's remaining TTL is saved: every 30th of the TTL, between 10 s and 5 minutes. */
 function savingIntervalMs({ ttlSeconds }: Lease): number {
   return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
 
-/** One map of a million leases would make a long turn whenever it grows. */
+/** Leases are sharded over this many maps, because resizing one map of a million leases blocks the event loop. */
 const MAPS = 64;
 
-/** When the leases end, as one leader counts it in one term. The time of a lease begins when the leader sees it for the first time. */
+/** The lease deadlines of one leader in one term. A lease's timer starts when the leader first sees the lease. */
 export class LeaseTimes implements LeaseListener {
   readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
-  /** A lease that is granted again with the same id is another object. */
+  /** Deadlines are keyed by lease object, so a new lease that reuses an id gets a new deadline. */
   readonly #times = Array.from({ length: MAPS }, () => new Map<Lease, LeaseTime>());
   readonly #deadlines = new Deadlines<LeaseTime>();
   readonly #savedTtls = new Deadlines<SavingTime>();
@@ -53,7 +53,7 @@ export class LeaseTimes implements LeaseListener {
     this.leases.listener = null;
   }
 
-  /** Begins the times of up to `count` leases from before this term. Returns whether there may be more. */
+  /** Starts the timers of up to `count` leases from earlier terms. Returns whether there may be more. */
   discover(count: number): boolean {
     for (let left = count; left > 0; left--) {
       const next = this.#unseen.next();
@@ -76,7 +76,7 @@ export class LeaseTimes implements LeaseListener {
     return time;
   }
 
-  /** Gives a lease so many seconds from now on. */
+  /** Sets a lease to expire `seconds` from now. */
   begin(time: LeaseTime, seconds: number): void {
     const nowMs = this.#clock.nowMs();
     time.endsAtMs = nowMs + 1000 * seconds;
@@ -116,7 +116,7 @@ export class LeaseTimes implements LeaseListener {
     return earliest;
   }
 
-  /** Does nothing if the lease is gone. */
+  /** Requeues an expired lease for another revocation attempt, unless it is gone. */
   putBack(time: LeaseTime): void {
     if (this.#mapOf(time.lease).has(time.lease)) this.#deadlines.set(time);
   }

@@ -9,7 +9,7 @@ import type { LogIndex } from "../raft/entry.ts";
  */
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;
-  /** The term and the entries for which `#ids` holds. */
+  /** The term and log range for which `#ids` is cached. */
   #term = -1;
   #appliedIndex: LogIndex = 0;
   #lastLogIndex: LogIndex = 0;

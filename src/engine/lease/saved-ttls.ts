@@ -1,12 +1,16 @@
 /**
- * A leader writes to the log how much time long leases have left, so that they end although leaders change. A renewal is not in the
- * log. So it is acknowledged only when an entry is committed that undoes all saved TTLs of its lease, also those still on their way.
+ * Saves the remaining TTL of long leases in the log, like etcd's lease checkpoints, so that they expire despite leader
+ * changes. Renewals are not logged. A renewal is therefore acknowledged only after an entry commits that clears the
+ * lease's saved TTLs, including any in flight.
+ *
+ * Example: a 600 s lease is saved with 580 s left, then with 560 s. A new leader would resume from 560 s. A renewal
+ * first clears that value, so that a new leader starts from 600 s.
  */
 import type { SavedTtl } from "../kv/leases.ts";
 import type { Node } from "../node/node.ts";
 import type { SavingTime, LeaseTimes } from "./lease-times.ts";
 
-/** Of one entry: some 20 KB, which are applied within a millisecond or two. */
+/** The maximum leases per log entry: about 20 KB, which is applied within a millisecond or two. */
 const MAX_LEASES = 1000;
 
 interface Undoing {
@@ -18,7 +22,7 @@ export class SavedTtls {
   readonly #node: Pick<Node, "execute">;
   /** The renewals of this turn, which share an entry. */
   #undoing: Undoing | null = null;
-  /** How many saved TTLs the entry has that is on its way. */
+  /** The number of saved TTLs in the entry that is in flight. */
   #saving = 0;
 
   constructor(node: Pick<Node, "execute">) {
@@ -35,7 +39,7 @@ export class SavedTtls {
     return this.#saving === MAX_LEASES;
   }
 
-  /** Resolves to whether the saved TTLs of a lease are undone; null if it has none. */
+  /** Clears a lease's saved TTLs, and resolves to whether that was committed. Returns null if it has none. */
   undo(time: SavingTime): Promise<boolean> | null {
     const { proposed, lease } = time;
     if (time.undone === proposed) return null;
@@ -48,7 +52,7 @@ export class SavedTtls {
     });
   }
 
-  /** The entry is proposed before this turn ends, so in the term of its renewals. */
+  /** Starts a batch of resets. It is proposed in a microtask, and so in the same term as its renewals. */
   #nextUndoing(): Undoing {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
