@@ -6,20 +6,20 @@
 import { METHODS } from "../net/methods.ts";
 import type { Kind } from "../net/declaration.ts";
 
-/** The least that a caller must be, once authentication is enabled. */
+/** The privilege level that a call requires, from lowest to highest. */
 export type Caller = "anybody" | "user" | "root" | "server";
 
-/** Kinds of calls, and who may make them. Whoever comes later in the list above may do what the earlier ones may. */
+/** The privilege that each kind of call requires, with and without authentication. A higher level includes the lower ones. */
 export const KINDS = {
-  /** Tells how the cluster is, or lets a user log in. */
+  /** Status calls and login. */
   open: { authenticated: "anybody", otherwise: "anybody" },
   /** Reads or writes keys. The roles of the user decide about each key. */
   keys: { authenticated: "user", otherwise: "anybody" },
-  /** Concerns all keys at once, but tells nothing of them. Kubernetes compacts their history with any certificate. */
+  /** Calls that affect all keys but reveal none. Kubernetes must be able to compact with any client certificate. */
   history: { authenticated: "root", otherwise: "anybody" },
   /** Changes the cluster or its users, or reads everything at once. */
   cluster: { authenticated: "root", otherwise: "root" },
-  /** Raft's own. With one of them, a caller can change everything. */
+  /** Raft RPCs between peers, which can overwrite any state. */
   raft: { authenticated: "server", otherwise: "server" },
 } as const satisfies Readonly<Record<Kind, { readonly authenticated: Caller; readonly otherwise: Caller }>>;
 

@@ -1,13 +1,19 @@
 /**
- * A secret file in the state directory, with which processes on one machine prove that they belong to the cluster. So do commands
- * of somebody who can read it: that is how the first user is created, and how a cluster without a majority is restarted.
+ * A secret file in the state directory, which authenticates the cluster's processes on one machine to each other. CLI
+ * commands that can read the file use it too, for example to create the first user or to restart a cluster without a
+ * majority.
  *
- * The secret itself is never sent. While a server is down, another user of the machine could listen on its port, and would get
- * it. A proof is only for one IP address and port, and only for a server that has been listening since before the proof was made:
+ * The secret itself is never sent: while a server is down, another local user could listen on its port. Callers send a
+ * proof instead, which is valid for one IP address and port, and only if the server was already listening when the
+ * proof was made:
  *
  *   <time in ms>.<HMAC-SHA256 of the address and the time>
  *
- * A secret that the operator gives to all members also counts between machines. Its proof is for the address that the server advertises.
+ * Example: an impostor on port 9001 captures a proof made at time 1000. The real server starts to listen at 1500, so it
+ * rejects a replay of that proof. Other servers reject it because their ports differ.
+ *
+ * A secret that the operator configures on all members also works between machines. Its proof names the server's
+ * advertised address.
  */
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import {
@@ -28,13 +34,13 @@ import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 import { clusterSecretIn } from "./secret-text.ts";
 
-/** In characters. An empty file, as a power failure may leave it, proves nothing. */
+/** The minimum length in characters, so that a file left empty by a power failure is not accepted as a secret. */
 export const MIN_SECRET_LENGTH = 32;
 
-/** By port: the values of `Date.now()` and `performance.now()`. */
+/** When this process began to listen on each port, by `Date.now()` and by `performance.now()`. */
 const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
 
-/** Returns where the secret is, if nobody says otherwise. */
+/** Returns the default path of the secret file. */
 export function clusterSecretPath(stateDirectory: string): string {
   return `${stateDirectory}/secret`;
 }
@@ -44,7 +50,7 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
   if (existsSync(file)) return;
   const temporary = `${file}.${process.pid}.tmp`;
   try {
-    // In a container, a process that was killed here had the same pid.
+    // Remove a leftover file: in a container, an earlier process that crashed had the same pid.
     rmSync(temporary, { force: true });
     writeNewFile(temporary, text);
     try {
@@ -103,7 +109,7 @@ export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven"> & { read
 
 interface GivenSecret {
   readonly text: string;
-  /** Where the other members call this one, "host:port". */
+  /** This member's advertised addresses, as "host:port". */
   readonly addresses: readonly string[];
 }
 
@@ -111,22 +117,22 @@ export class ClusterSecret {
   readonly #given: GivenSecret | null;
   readonly #path: string | null;
   #secret: string | null;
-  /** A frontend needs a proof for each write, and those of one millisecond are the same. */
+  /** Caches the last proof: a frontend needs one per write, and it changes only once per millisecond. */
   #last: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null = null;
 
-  /** The file may be created later. null: there is none. */
+  /** `path` is the secret file, which need not exist yet, or null if no file is used. */
   constructor(path: string | null, given: GivenSecret | null = null) {
     this.#given = given;
     this.#secret = given?.text ?? null;
     this.#path = path;
   }
 
-  /** Whether it also counts between machines. */
+  /** Whether the operator configured the secret. Only such a secret is valid between machines. */
   get isGiven(): boolean {
     return this.#given !== null;
   }
 
-  /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or it does not count at that machine. */
+  /** Returns a proof for the process at `address` ("host:port"), or null if no secret is valid for that host. */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
     if (this.#last?.timeMs === timeMs && this.#last.address === address) return this.#last.proof;
@@ -145,7 +151,7 @@ export class ClusterSecret {
     const [time = ""] = proof.split(".", 1);
     const since = listeningSince.get(port);
     if (key === null || since === undefined) return false;
-    // The clock of the machine may have been set since then, before or after the proof was made.
+    // The wall clock may have been stepped since listening began, so accept the start time by either clock setting.
     const sinceByPresentClockMs = Math.floor(Date.now() - (performance.now() - since.steadyMs));
     const hasListened = Number(time) >= Math.min(since.dayMs, sinceByPresentClockMs);
     if (!hasListened) return false;
@@ -166,14 +172,14 @@ export class ClusterSecret {
       const text = clusterSecretIn(readFileSync(this.#path));
       if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;
     } catch {
-      // A command of another user may not read it, and a frontend may be there before its servers.
+      // Expected if a command runs as another user, or a frontend starts before its servers have created the file.
     }
     return this.#secret;
   }
 }
 
 function proofAt(key: string, host: string, port: number, timeMs: number): string {
-  // Earlier versions name no host, and must be understood during an upgrade.
+  // Omit the host for 127.0.0.1 as earlier releases do, so that proofs stay valid during a rolling upgrade.
   const address = host === "127.0.0.1" ? port : `${host} ${port}`;
   return `${timeMs}.${createHmac("sha256", key).update(`${address} ${timeMs}`).digest("hex")}`;
 }

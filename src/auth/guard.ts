@@ -6,7 +6,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import { identityOf, isStranger, type CallOrigin, type Identity, type Authenticator } from "./identity.ts";
 import { CALLS, KINDS, type Caller } from "./call-rights.ts";
 
-/** What the cluster knows of its users. */
+/** The authentication state that the guard checks callers against. */
 export interface Authority {
   /** Whether authentication is enabled. */
   readonly isEnabled: boolean;
@@ -16,7 +16,7 @@ export interface Authority {
   userOf(token: string): ByteString;
 }
 
-/** Of a process that belongs to no cluster yet, or has no users. */
+/** The authentication state of a process that belongs to no cluster yet, or has no users. */
 export const NO_USERS: Authority = {
   isEnabled: false,
   isRoot: () => false,
@@ -26,20 +26,20 @@ export const NO_USERS: Authority = {
 export interface GuardOptions {
   /** Whether this process serves only clients with TLS. */
   readonly isEncrypted: boolean;
-  /** Whether the other servers have the same secret. With TLS, they have certificates, and this does not matter. */
+  /** Whether all peers share the cluster secret. Ignored with TLS, where certificates authenticate peers. */
   readonly arePeersProven?: boolean;
   readonly authenticator: Authenticator;
   readonly authority: () => Authority;
   /**
-   * Calls that are checked later, with `authorize`: by the servers to which this process passes them on, with `credentialsOf`, or when
-   * this server knows the latest rights.
+   * Method paths that `check` skips. `authorize` checks them later: on the server that they are forwarded to, or here
+   * once the latest permissions are applied.
    */
   readonly checkedLater?: ReadonlySet<string>;
   /** Gets the address of a client whose call was refused, and the reason. */
   readonly onRefused?: (client: string, reason: string) => void;
 }
 
-/** The user without whom authentication cannot be enabled. A certificate can name it, too. */
+/** The superuser, which must exist before authentication is enabled. A client certificate can also name it. */
 const ROOT = "root";
 
 const WHO: Readonly<Record<Caller, string>> = {
@@ -68,11 +68,12 @@ export class Guard {
 
   /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
   #isUnrestricted(call: CallOrigin): boolean {
-    // The frontend of a stranger may be on a network although this server is not.
+    // Calls that a frontend marks as untrusted stay restricted: it may be exposed to a network even if this server is
+    // not.
     return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isStranger(call);
   }
 
-  /** Returns who makes the call, as far as that matters. Throws GrpcError if the caller may not call `path`. */
+  /** Returns the caller's identity, which stays anonymous if `path` needs none. Throws GrpcError if the call is not allowed. */
   authorize(call: CallOrigin, path = call.header(":path") ?? ""): Identity {
     try {
       return this.#identify(call, path);
@@ -92,7 +93,7 @@ export class Guard {
     }
   }
 
-  /** Returns who makes a call, also where rights do not depend on that. A caller whose proof fails is anonymous. */
+  /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
   identityOf(call: CallOrigin): Identity {
     if (!this.#options.authority().isEnabled) return this.authenticator.provenIdentityOf(call);
     if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
@@ -129,7 +130,10 @@ export class Guard {
   }
 }
 
-/** The CA of the clients does not vouch for servers, and many of its certificates are issued for both uses. */
+/**
+ * Returns a guard for a client port, where no certificate identifies a peer: a client CA often issues certificates with
+ * server usage too.
+ */
 export function forClients(guard: Guard): Pick<Guard, "check"> {
   return {
     check(call, path) {
@@ -139,7 +143,7 @@ export function forClients(guard: Guard): Pick<Guard, "check"> {
   };
 }
 
-/** Lets only the calls pass that the JSON gateway makes within the process. */
+/** Returns a guard that accepts only in-process calls from the JSON gateway. */
 export function forJsonClients(guard: Pick<Guard, "check">): Pick<Guard, "check"> {
   return {
     check(call, path) {

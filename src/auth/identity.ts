@@ -1,16 +1,16 @@
 /**
- * Who makes a call, and how a call proves it.
+ * Authenticates the caller of an RPC.
  *
- * A client is the user that its token or its certificate names. Processes of the cluster also make calls for clients, so they say for
- * whom each call is, in the metadata `raftkv-as`:
+ * A client is the user that its token or certificate names. Cluster processes also forward calls for clients, so the
+ * metadata `raftkv-as` states on whose behalf each call is made:
  *
- *   server       for the process itself, which may do everything.
- *   user NAME    for a client with a certificate. Tokens of clients are passed on as they are.
- *   anonymous    for any other client. This needs no proof.
- *   stranger     for such a client that may be on another machine. It gets no keys before authentication is enabled.
+ *   server       the process itself, which may do everything.
+ *   user NAME    a client with a certificate. Client tokens are forwarded unchanged.
+ *   anonymous    any other client. This needs no proof.
+ *   stranger     an anonymous client that may be remote. It cannot access keys until authentication is enabled.
  *
- * The proof is a certificate for servers, or `raftkv-proof` (cluster-secret.ts). A call that says nothing is never one of a server,
- * whatever its connection could prove: a frontend that forgets to name its client must not lend its own rights to it.
+ * The proof is a server certificate, or `raftkv-proof` (cluster-secret.ts). A call without `raftkv-as` never gets
+ * server privileges, so a frontend that forgets to name its client does not lend its own privileges to that client.
  */
 import type { X509Certificate } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
@@ -23,15 +23,15 @@ import { pathsWhere, RPC } from "../net/methods.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
 
-/** Who makes a call. */
+/** The authenticated identity of a caller. */
 export type Identity =
   | { readonly kind: "anonymous" }
-  /** Proven by a token or a client certificate. */
+  /** A user, authenticated by a token or a client certificate. */
   | { readonly kind: "user"; readonly name: ByteString }
   /** A process of the cluster, or somebody who can read its secret file. It may do everything. */
   | { readonly kind: "server" };
 
-/** What a call says about who makes it. */
+/** The parts of a call that identify its caller. */
 export type CallOrigin = Pick<ServerCall, "header" | "connection"> &
   Identified & { readonly record?: object };
 
@@ -39,7 +39,7 @@ interface Identified {
   [IDENTITY]?: Identity;
 }
 
-/** Only this file sets it. A WeakMap with an entry for each call slows down every garbage collection. */
+/** The property that caches a call's identity. A WeakMap with an entry per call would slow down garbage collection. */
 const IDENTITY: unique symbol = Symbol("identity");
 
 const ANONYMOUS: Identity = { kind: "anonymous" };
@@ -49,7 +49,10 @@ const AS = "raftkv-as";
 const PROOF = "raftkv-proof";
 const FROM = "raftkv-from";
 const FROM_PORT = "raftkv-port";
-/** These calls need the address of their client. Password guesses are limited for each address, revisions and events record it, and load is counted by it. */
+/**
+ * Methods that are forwarded with the client's address, for login rate limits, authors of revisions and events, and
+ * load accounting.
+ */
 const WITH_ADDRESS = pathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
@@ -65,17 +68,17 @@ export function isStranger(call: CallOrigin): boolean {
 /** The extended key usage of certificates for servers. */
 const SERVER_AUTH = "1.3.6.1.5.5.7.3.1";
 
-/** What the client of a connection has proven. */
+/** The verified credentials and the address of a connection's client. */
 interface ProvenClient {
-  /** Whether its certificate is for servers. */
+  /** Whether the connection is treated as coming from a cluster process. */
   isServer: boolean;
-  /** Whether its certificate is for servers, but this port takes it for that of a user. */
+  /** Whether the client has a server certificate that this port treats as a user certificate. */
   wasServer?: boolean;
-  /** The user that its certificate names; null: none. */
+  /** The common name of the client certificate, or null if there is none. */
   readonly user: ByteString | null;
-  /** The last valid proof, because it takes 8 µs to check one. */
+  /** Caches the last valid proof of the cluster secret, because checking one takes 8 µs. */
   proof: string | null;
-  /** Its IP address. */
+  /** The client's IP address. */
   readonly address: string;
   readonly port: number;
 }
@@ -85,7 +88,7 @@ export function identityOf(call: CallOrigin): Identity {
   return noteOf(call)[IDENTITY] ?? ANONYMOUS;
 }
 
-/** A copy of a call with another deadline has the same record. */
+/** Returns the object that caches the identity. Copies of a call with another deadline share its `record`. */
 function noteOf(call: CallOrigin): Identified {
   return call.record ?? call;
 }
@@ -96,25 +99,25 @@ export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
 }
 
 export interface AuthenticatorOptions {
-  /** Without credentials. */
+  /** A dialer that attaches no credentials. */
   readonly dialer: Dialer;
   /** The file with the secret of the cluster; null: none. */
   readonly secretPath: string | null;
-  /** Whether clients of this process that have proven nothing are strangers. */
+  /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
-  /** See `isForServers`. */
+  /** This process's peer certificate. Its key usage decides which certificates count as a peer's (`isForServers`). */
   readonly ownCertificate?: X509Certificate | null;
 }
 
-/** How one process of the cluster recognises its callers, and proves itself to other processes. */
+/** Authenticates incoming calls, and supplies the credentials for outgoing calls to other cluster processes. */
 export class Authenticator {
-  /** For calls that need no rights, or that name their client. */
+  /** The dialer for calls that need no privileges, or that carry a client's credentials. */
   readonly dialer: Dialer;
-  /** With this, the process calls for itself. */
+  /** The dialer for calls that this process makes on its own behalf, with server privileges. */
   readonly asServer: Dialer;
   readonly secret: SecretProofs;
   readonly #ownCertificate: X509Certificate | null;
-  /** What this process says of clients that have proven nothing. */
+  /** The metadata attached to forwarded calls of unauthenticated clients. */
   readonly #unproven: Metadata;
   readonly #clients = new WeakMap<ByteStream, ProvenClient>();
 
@@ -130,8 +133,8 @@ export class Authenticator {
   }
 
   /**
-   * Finds out who makes a call. `userOf` returns the user of a token, or throws GrpcError; null: tokens do not count. Throws GrpcError if the
-   * caller says that it is a server, and cannot prove it.
+   * Authenticates the caller. `userOf` resolves a token or throws GrpcError; if it is null, tokens are ignored. Throws
+   * GrpcError if the caller claims to be a cluster process and cannot prove it.
    */
   identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): Identity {
     const named = this.#namedBy(call);
@@ -151,7 +154,7 @@ export class Authenticator {
     return this.#namedBy(call)?.kind === "server";
   }
 
-  /** Returns what a process of the cluster says of a client when it passes its call on. Without a proof, the client has no rights. */
+  /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
   credentialsOf(call: CallOrigin): Credentials {
     const credentials = this.#identityCredentials(call);
     if (!WITH_ADDRESS.has(call.header(":path") ?? "")) return credentials;
@@ -164,7 +167,7 @@ export class Authenticator {
     };
   }
 
-  /** Returns the IP address of the client. For the calls of WITH_ADDRESS, that is not the address of a frontend in between. */
+  /** Returns the client's IP address. For methods in `WITH_ADDRESS`, this is the original client even behind a frontend. */
   clientAddressOf(call: CallOrigin): string {
     const from = call.header(FROM);
     const client = this.#clientOf(call.connection);
@@ -182,7 +185,7 @@ export class Authenticator {
     return client.isServer || client.proof !== null || this.#hasProof(call, client);
   }
 
-  /** Returns who a call proves to be without a token. */
+  /** Returns the identity established by a certificate or the cluster secret, ignoring any token. */
   provenIdentityOf(call: CallOrigin): Identity {
     return this.#namedBy(call) ?? ANONYMOUS;
   }
@@ -195,7 +198,8 @@ export class Authenticator {
     if (named.kind === "user")
       return (address) => [...this.#claim(address, `${AS_USER}${named.name}`), ...tokens];
     if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
-    // Without TLS, the next process cannot take a certificate of this one for the client's.
+    // With TLS, mark the call as unauthenticated, or the receiver could mistake this process's certificate for the
+    // client's.
     return this.dialer.tls !== null ? () => [...this.#unproven, ...tokens] : () => tokens;
   }
 
@@ -208,7 +212,7 @@ export class Authenticator {
     return proof === null ? NOTHING : [[PROOF, proof]];
   }
 
-  /** Returns whom the call names, besides its token; null: it cannot prove that. */
+  /** Returns the identity from `raftkv-as` or the certificate, ignoring any token. Returns null if the claim is not proven. */
   #namedBy(call: CallOrigin): Identity | null {
     const who = call.header(AS);
     if (who === "anonymous" || who === STRANGER) return ANONYMOUS;
@@ -216,7 +220,8 @@ export class Authenticator {
     if (who === null)
       return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
     if (!client.isServer && !this.#hasProof(call, client)) {
-      // A command cannot know that this port takes its certificate for that of a user.
+      // A CLI command with a server certificate claims "server" even on a client port. Treat it as the certificate's
+      // user.
       const isOwnCall = who === "server" && client.wasServer === true;
       return isOwnCall && client.user !== null ? { kind: "user", name: client.user } : null;
     }
@@ -262,13 +267,13 @@ export class Authenticator {
   }
 }
 
-/** Of a process without a secret or a certificate. */
+/** The authenticator of a process that has neither a secret nor a certificate. */
 export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: null });
 
 /**
- * Returns whether a certificate is one of a server. Without the extended key usage, it is for every use, and by default proves
- * nothing. If `own` is given, with which this server calls the others, certificates with its usage count too: also if it has
- * none, or is only for clients.
+ * Returns whether a certificate identifies a peer. By default it needs the extended key usage serverAuth. If this
+ * server's peer certificate `own` has no such extension, certificates without one count too. If `own` is for clients
+ * only, all count.
  */
 export function isForServers(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;

@@ -8,7 +8,7 @@ import { pemText, readPem } from "../net/grpc/tls/tls-pem.ts";
 type Payload = Readonly<Record<string, unknown>>;
 
 export interface JwtKeys {
-  /** null: there is only a public key. */
+  /** Signs a token. Null if only a public key is configured. */
   readonly sign: ((payload: Payload) => string) | null;
   /** Returns null unless the key has signed the token, by the configured method. The caller checks `exp`. */
   verify(token: string): Payload | null;
@@ -41,7 +41,7 @@ export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
   }
 }
 
-/** A private key contains its public key, and a certificate can stand for one. */
+/** Reads the signing and verification keys. The latter comes from a public key, a certificate or the private key. */
 function readKeys({ method, privateKeyPath, publicKeyPath }: JwtSettings): {
   readonly signing: string | Buffer | null;
   readonly checking: string | Buffer;

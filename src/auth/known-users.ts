@@ -27,7 +27,7 @@ export class KnownUsers {
     return this.#fallback === null || own.isEnabled ? own : this.#fallback;
   }
 
-  /** The users in this server's files. */
+  /** The newer of this server's applied and saved users, ignoring any borrowed from another member. */
   get own(): AuthState {
     const { auth } = this.#machine;
     return auth.revision < this.#saved.revision ? this.#saved : auth;
@@ -43,7 +43,7 @@ export class KnownUsers {
     this.#fallback = fallback;
   }
 
-  /** Called when entries were applied. */
+  /** Saves the users if the entries just applied have changed them. */
   applied(): void {
     const { auth } = this.#machine;
     if (auth.revision <= this.#saved.revision) return;

@@ -1,10 +1,12 @@
 /**
- * Hashes and checks passwords. That takes a processor core for some 60 ms, on purpose: so the hashes are worth little to a thief. One is
- * computed at a time, outside of the main thread, so that the server has time for other things.
+ * Hashes and verifies passwords. A hash deliberately takes about 60 ms of CPU, so only one runs at a time, off the main
+ * thread.
  *
- * After a wrong password, the next attempt for the same user from the same address waits for a second. Addresses take turns at the slow
- * hash. A password that was correct before is recognised by a fast hash, with a key that never leaves this process. So neither guesses
- * from other addresses nor a thousand clients that connect at once keep a user out.
+ * Client addresses are served round-robin. After a wrong password, the next attempt for that user from that address
+ * waits a second. A verified password is cached as a fast HMAC, whose key never leaves this process.
+ *
+ * Example: 1,000 clients that log in at once with the same user and password share one slow hash. If address A has
+ * queued 500 guesses, a login from address B waits for one of them, not for all 500.
  */
 import { createHmac } from "node:crypto";
 import type { ByteString } from "../base/byte-string.ts";
@@ -13,24 +15,24 @@ import { pause, type Clock } from "../base/clock.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
-/** As in etcd, which can check no other hash than bcrypt. */
+/** etcd's default cost. Passwords use bcrypt because etcd can verify no other hash. */
 export const DEFAULT_BCRYPT_COST = 10;
 /** bcrypt ignores further bytes. */
 const MAX_BCRYPT_BYTES = 72;
-/** For longer passwords, as OWASP recommends. Release 0.1 used it for all. */
+/** OWASP's recommended parameters, for passwords too long for bcrypt. Release 0.1 used Argon2 for all passwords. */
 const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
-/** For users that do not exist: their passwords are wrong after the same time as others. A salt and a digest. */
+/** A dummy bcrypt salt and digest, checked for unknown users so that timing does not reveal whether a user exists. */
 const NO_PASSWORD = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
-/** Between two attempts for a user, if the first one was wrong. */
+/** The delay after a wrong password before the next attempt for the same user and address. */
 const PAUSE_MS = 1000;
-/** Slow hashes that may wait, for one address and for all. They limit only the memory: each client decides how long it waits. */
+/** Limits on queued password hashes, per address and in total. They only bound memory: client deadlines bound the wait. */
 const MAX_HASHES_OF_ADDRESS = 10_000;
 const MAX_HASHES = 50_000;
-/** For one user from one address, a pause apart. */
+/** The limit on queued login attempts for one user from one address. */
 const MAX_ATTEMPTS = 5;
-/** With attempts for a user from this many addresses, the fast hash is not used: one machine can have millions of addresses. */
+/** Bypass the password cache once this many addresses try one user. One machine can have millions of addresses to guess from. */
 const MAX_GUESSING_ADDRESSES = 10;
 const MAX_KNOWN = 10_000;
 
@@ -82,7 +84,7 @@ interface Check {
 
 const GIVEN_UP = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
-/** The slow hash. The simulator has one that takes no real time. */
+/** Computes bcrypt and Argon2 hashes. The simulator substitutes a hasher that takes no real time. */
 export interface PasswordHasher {
   hash(password: Buffer, algorithm: Parameters<typeof Bun.password.hash>[1]): Promise<string>;
   verify(password: Buffer, hash: string): Promise<boolean>;
@@ -93,15 +95,15 @@ export class Passwords {
   readonly #clock: Clock;
   readonly #processKey: string;
   readonly #cost: number;
-  /** By user, then by address. */
+  /** Queued login attempts, by user and then by client address. */
   readonly #attempts = new Map<ByteString, Queues>();
   readonly #hashesOfAddress = new Queues(MAX_HASHES_OF_ADDRESS);
-  /** One queue, with the next hash of each address. */
+  /** The global queue. It holds at most one hash per address, which makes the order round-robin. */
   readonly #hashes = new Queues(MAX_HASHES);
   #waitingHashes = 0;
-  /** Fast hashes of passwords that were correct, by the slow one. */
+  /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
   readonly #known = new Map<string, string>();
-  /** Checks that have not ended. Clients with the same password share one. */
+  /** In-flight password checks. Concurrent logins with the same user and password share one. */
   readonly #checks = new Map<string, Check>();
 
   /** `processKey` is random. `cost` is that of new bcrypt hashes, from 4 to 31. */
@@ -117,7 +119,7 @@ export class Passwords {
     this.#processKey = processKey;
   }
 
-  /** Rejects with GrpcError if too many others wait. */
+  /** Hashes a new password. Rejects with GrpcError if the queue is full. */
   hash(password: ByteString): Promise<string> {
     const algorithm =
       password.length > MAX_BCRYPT_BYTES ? ARGON2 : ({ algorithm: "bcrypt", cost: this.#cost } as const);
@@ -125,8 +127,8 @@ export class Passwords {
   }
 
   /**
-   * `hash` null: the user does not exist, or has no password. `address` is that of the client. Rejects with GrpcError if too many others
-   * wait, or if `login` is over before its turn.
+   * Verifies a password from the client at `address`. `hash` is null if the user is unknown or has no password. Rejects
+   * with GrpcError if the queue is full, or if `login` ends while queued.
    */
   async isCorrect(
     user: ByteString,
@@ -136,7 +138,8 @@ export class Passwords {
     login: Login = { isOver: false },
   ): Promise<boolean> {
     const attempts = this.#attempts.get(user);
-    // Before the fast hash: if only wrong passwords were refused, each refusal would answer a guess.
+    // Check the limit before the cache. Otherwise only wrong passwords would be throttled, which would allow unlimited
+    // guessing.
     attempts?.checkRoom(address);
     const mayBeFast = hash !== null && (attempts?.size ?? 0) < MAX_GUESSING_ADDRESSES;
     const fast = createHmac("sha256", this.#processKey).update(password, "latin1").digest("hex");
@@ -145,7 +148,8 @@ export class Passwords {
     let check = this.#checks.get(name);
     if (check === undefined) {
       const logins: Login[] = [];
-      // The pause follows a skipped hash, too: the client has learnt that the fast hash does not match.
+      // Cancelled logins skip the hash but not the delay: the cache miss has already told the client that its guess is
+      // wrong.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
           ? Promise.reject(GIVEN_UP)
@@ -162,7 +166,7 @@ export class Passwords {
     return isCorrect;
   }
 
-  /** Waits until the attempts before have ended, and for a pause after each wrong one. */
+  /** Queues `verify` behind earlier attempts for this user and address, with a delay after each failure. */
   #check(user: ByteString, address: string, verify: () => Promise<boolean>): Promise<boolean> {
     const attempts = this.#attempts.get(user) ?? new Queues(MAX_ATTEMPTS);
     this.#attempts.set(user, attempts);
@@ -196,7 +200,7 @@ async function matches(
   cost: number,
 ): Promise<boolean> {
   const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${NO_PASSWORD}`;
-  // Bun refuses an empty password. No user has one.
+  // Bun throws on an empty password, so hash a placeholder. An empty password never matches.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;

@@ -26,19 +26,19 @@ import { declarationOf } from "../engine/kv/commands/declarations.ts";
 import { etcdError, STALE_USERS } from "../net/wire/etcd-errors.ts";
 import { servesOnlyRoot } from "./stale-users.ts";
 
-/** Returns what a call of this user needs. It is called when the store has its latest state. */
+/** Returns the permissions that a call by this user requires. Evaluated once the store is up to date. */
 export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
 
 export const NO_PERMISSIONS: RequiredPermissions = () => [];
 
-/** `connection` null: the server calls for itself. */
+/** The origin of a call. `connection` is null for the server's internal calls. */
 export type Caller = Pick<CallOrigin, "header"> & { readonly connection: CallOrigin["connection"] | null };
 
-/** Who has made a call, for those that last. */
+/** An authorized caller, kept so that a long-lived call can be checked again when permissions change. */
 export interface Holder {
   readonly call: Caller;
   readonly identity: Identity;
-  /** null: no user. */
+  /** The revision of the user's password when the call was authorized, or null if the caller is not a user. */
   readonly passwordRevision: number | null;
 }
 
@@ -49,7 +49,7 @@ export interface Users {
   readonly auth: AuthState;
 }
 
-/** Returns what the cluster knows of its users. */
+/** Adapts the replicated users to the interface that the guard needs. */
 export function authorityOf(users: Users, userOf: (token: string) => ByteString): Authority {
   return {
     get isEnabled() {
@@ -60,7 +60,7 @@ export function authorityOf(users: Users, userOf: (token: string) => ByteString)
   };
 }
 
-/** Of a caller without a name. No user has it. */
+/** The user name of an anonymous caller. No real user has an empty name. */
 const NOBODY = "";
 
 export class Rights {
@@ -68,7 +68,7 @@ export class Rights {
   readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
   readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
   readonly #users: Users;
-  /** The users and roles that the listeners know. */
+  /** The users and roles at the last notification of the listeners. */
   #known: AuthState;
   #wasOnlyForRoot = false;
   readonly #listeners = new Set<() => void>();
@@ -98,14 +98,16 @@ export class Rights {
   }
 
   /**
-   * Returns why a caller that was checked before may not go on; null: it may. A new password ends what clients with the old one do.
+   * Checks an authorized caller again, and returns the error or null. A password change ends calls made with the old
+   * password.
    */
   refusalOf(holder: Holder, needs: RequiredPermissions): GrpcError | null {
     const verdict = this.#verdictOn(holder, needs);
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STALE_USERS);
     const { call, identity } = holder;
-    // The guard has not identified a caller from before authentication was enabled, which may have a certificate or the secret.
+    // A call that began before authentication was enabled was never identified. It may have a certificate or the
+    // secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
     return this.refused(call, refusal(call, identity));
   }
@@ -134,7 +136,7 @@ export class Rights {
     return isOfClient(call) ? this.#nameOf(this.#guard.identityOf(call)) : NOBODY;
   }
 
-  /** Returns whether `allows` has just found the same user. This member may have learned of authentication since `userOf`. */
+  /** Returns whether the caller is still `user` after `allows`. Authentication may have been enabled since `userOf` ran. */
   isStill(call: Caller, user: ByteString): boolean {
     return !this.isEnabled || !isOfClient(call) || this.#nameOf(identityOf(call)) === user;
   }
@@ -189,12 +191,12 @@ export class Rights {
     return this.#isCatchingUp;
   }
 
-  /** Resolves when this server knows the latest rights, or cannot. A token can be from an AuthEnable that it has not applied yet. */
+  /** Waits for a linearizable read, so that permissions are current. A token may stem from an AuthEnable not yet applied here. */
   async latest(call: Caller): Promise<void> {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
 
-  /** Calls `listener` after each change of rights. Returns a function that ends that. */
+  /** Calls `listener` after each change of permissions. Returns a function that unsubscribes. */
   onChange(listener: () => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
@@ -209,7 +211,7 @@ export class Rights {
     for (const listener of this.#listeners) listener();
   }
 
-  /** A caller with the secret or the certificate of the cluster acts as root. */
+  /** Returns the user name to record. With authentication enabled, a cluster process is recorded as root. */
   #nameOf(identity: Identity): ByteString {
     if (identity.kind === "user") return identity.name;
     return identity.kind === "server" && this.isEnabled ? "root" : NOBODY;

@@ -1,12 +1,15 @@
-/** The users of a standby are stale if they may be older than its keys (Y7). Its agent saves that in the notes before it copies such keys. */
+/**
+ * A standby's users are stale if they may be older than its keys (rule Y7). The standby records this in its notes (its
+ * stored progress) before it copies such keys.
+ */
 import type { Standby } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
-/** Each read asks, and only a step changes the answer. */
+/** Caches the result for each standby state, so that reads need not decode the standby's notes. */
 const verdicts = new WeakMap<Standby, boolean>();
 
-/** Throws RaftKvError "invalidArgument". */
+/** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
 export function decodeNotes(notes: string): StandbyNotes {
   return codecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
 }

@@ -14,15 +14,15 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { JwtKeys } from "./jwt.ts";
 
-/** Checking a signature takes 5 µs, and clients send the same token with each call. */
+/** The size of the token cache. Verifying a signature takes 5 µs, and clients send the same token with each call. */
 const MAX_CHECKED = 1024;
 
-/** A token may come from a member whose clock is so far ahead. */
+/** The tolerated clock skew: how far in the future a token's issue time may lie. */
 const MAX_AHEAD_MS = 60_000;
 
 interface TokenState {
   readonly auth: AuthState;
-  /** A frontend has none. */
+  /** The key-value store. Undefined in a frontend. */
   readonly store?: StoreReader | undefined;
 }
 
@@ -31,21 +31,21 @@ type Login = readonly [revision: number, timeMs: number];
 
 interface Claim {
   readonly user: ByteString;
-  /** It is valid while the user's password is not newer. */
+  /** The auth revision in the token. A password change after this revision invalidates the token. */
   readonly revision: number;
   expiresMs: number;
-  /** When it was issued or renewed. null: release 0.3 has issued it. */
+  /** When the token was issued or renewed. Null in tokens from release 0.3. */
   issuedMs: number | null;
-  /** It has come from the future, and must not become valid when that time arrives. */
+  /** Set if the issue time lay in the future, so that the token does not become valid when that time arrives. */
   isRefused?: boolean;
-  /** null: release 0.3 or another program has issued it. */
+  /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
   readonly login: Login | null;
   /** Whether the time of the login was compared with that of a later revision. */
   isCompared?: boolean;
 }
 
 export interface TokenOptions {
-  /** Whether each use at this server begins the lifetime again, here. */
+  /** Whether each use of a token restarts its lifetime, on this server only. */
   readonly isRenewedByUse?: boolean;
   readonly jwt?: JwtKeys;
 }
@@ -55,9 +55,9 @@ export class Tokens {
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
-  /** Tokens that `#key` has signed. */
+  /** The cache of tokens that were verified against `#key`. */
   readonly #checked = new Map<string, Claim>();
-  /** At this size, `#checked` is tidied. */
+  /** The cache size that triggers the next eviction. */
   #maxChecked = MAX_CHECKED;
   #key: string | null = null;
 
@@ -106,7 +106,7 @@ export class Tokens {
     if (aheadMs > MAX_AHEAD_MS || isContradicted(claim, this.#machine)) claim.isRefused = true;
     if (claim.isRefused === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
-    // Other programs with the operator's key name the present revision of the users.
+    // External JWT issuers use the current auth revision, which can be later than the password's revision.
     const isCurrent =
       this.#options.jwt === undefined
         ? claim.revision === passwordRevision
@@ -128,7 +128,7 @@ export class Tokens {
     return claim;
   }
 
-  /** Only `#checked` knows that a token was renewed or refused, so those stay until they end. */
+  /** Evicts cached tokens. Renewed and refused tokens stay until they expire, because only the cache records those states. */
   #tidy(): void {
     const nowMs = this.#nowMs();
     for (const [token, { expiresMs, isRefused }] of this.#checked)
@@ -148,7 +148,7 @@ function isContradicted(claim: Claim, { store }: TokenState): boolean {
     const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
     return next !== null && next.timeMs < timeMs - MAX_AHEAD_MS;
   } catch (error) {
-    // A new login needs no old stamp.
+    // If the revision's timestamp is unreadable, reject the token. The client can log in again, which does not read it.
     if (error instanceof DamagedValue) return true;
     throw error;
   }
@@ -201,7 +201,7 @@ function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
   return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs, login };
 }
 
-/** A restored cluster has the operator's keys of the old one, but another key of its own (B3). */
+/** Returns the JWT's `cluster` claim. A restore changes the token key, so old JWTs are rejected even if the signing keys stay. */
 function clusterOf(key: string): string {
   return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
 }
