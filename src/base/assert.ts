@@ -3,7 +3,7 @@ export class AssertionError extends Error {
   override readonly name = "AssertionError";
 }
 
-/** Checks what must be true whatever the outside world does. A check for every entry throws by itself, if its text must be built. */
+/** Checks an invariant, never external input. Hot paths throw AssertionError directly, to avoid building the message. */
 export function assert(condition: boolean, message: string): asserts condition {
   if (!condition) throw new AssertionError(message);
 }

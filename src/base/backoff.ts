@@ -4,7 +4,7 @@ export interface Backoff {
   readonly maxMs?: number;
 }
 
-/** Returns the delay after so many failures in a row; 0 after none. */
+/** Returns the delay after `failures` consecutive failures, or 0 if there were none. */
 export function backoffMs({ firstMs, maxMs = Infinity }: Backoff, failures: number): number {
   return failures === 0 ? 0 : Math.min(maxMs, firstMs * 2 ** (failures - 1));
 }

@@ -4,7 +4,7 @@ import type { ByteRange } from "./byte-string.ts";
 export class ByteChain {
   readonly length: number;
   readonly #links: readonly ByteRange[];
-  /** The link at which the last copy has ended, and its offset: the next copy mostly begins there. */
+  /** The range in which the last copy ended, and its offset in the chain. The next copy usually starts there. */
   #link = 0;
   #offset = 0;
 

@@ -36,7 +36,7 @@ interface Latin1Buffer extends Buffer {
   latin1Write(text: string, at: number): number;
 }
 
-/** `target` must have room. For a key, this takes less than half the time of `write`, which first looks up the encoding. */
+/** Writes `value` into `target`, which must be large enough. For a key, this is over twice as fast as `Buffer.write`. */
 export function writeByteString(value: ByteString, target: Buffer, at: number): void {
   (target as Latin1Buffer).latin1Write(value, at);
 }

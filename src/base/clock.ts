@@ -1,4 +1,4 @@
-/** The time and the event loop. The simulator has its own. */
+/** Abstracts time and the event loop, so that the simulator can replace them. */
 export interface Clock {
   /** Returns milliseconds from an arbitrary start. Never goes back. */
   nowMs(): number;
@@ -23,7 +23,7 @@ export function pause(clock: Clock, ms: number): Promise<void> {
 /** Returns the time until the next multiple of `intervalMs`. Checks that use it wake an idle process together. */
 export function untilPollMs(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
   const ms = intervalMs - (clock.nowMs() % intervalMs);
-  // The last timer may have been a little early.
+  // A timer can fire slightly early. Skip to the next interval rather than poll twice.
   return ms < EARLY_MS ? ms + intervalMs : ms;
 }
 

@@ -3,7 +3,7 @@
 /** How often `waitUntil` checks its condition. */
 const POLL_MS = 20;
 
-/** A longer timeout than this is cut to it. */
+/** The upper limit on any call's timeout. */
 const MAX_BUDGET_MS = 60_000;
 
 /** A point in time on the clock of `performance.now()`, in milliseconds. */
@@ -31,8 +31,8 @@ export function budgetFromNow(callerMs: number | null, defaultMs: number): CallB
 }
 
 /**
- * Returns how long a call may take if its caller gives up after `callerMs` (null: never). It is slightly less, so
- * that an error still reaches the caller before its own timeout does.
+ * Returns the server-side timeout for a caller whose own timeout is `callerMs` (null if none). It is slightly shorter,
+ * so that the error reaches the caller in time: 5,000 ms becomes 4,900 ms, and 50 ms becomes 40 ms.
  */
 export function budgetMs(callerMs: number | null, defaultMs: number): number {
   if (callerMs === null) return Math.min(defaultMs, MAX_BUDGET_MS);

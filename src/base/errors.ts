@@ -76,7 +76,7 @@ export function describeError(error: unknown): string {
 
 const UNSUPPORTED: ReadonlySet<unknown> = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
 
-/** Returns whether a system call has failed as it does on a volume that lacks it. */
+/** Returns whether the error means that the file system does not support the system call. */
 export function isUnsupported(error: unknown): boolean {
   return error instanceof Error && "code" in error && UNSUPPORTED.has(error.code);
 }

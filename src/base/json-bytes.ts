@@ -9,7 +9,7 @@ export type JsonBytes = string | { readonly base64: string };
 
 export function bytesToJson(bytes: ByteString): JsonBytes {
   const text = textOf(bytes);
-  // Other programs replace a lone surrogate by U+FFFD.
+  // Text with a lone surrogate is sent as base64, because other JSON parsers would replace it with U+FFFD.
   if (text !== null && text.isWellFormed()) return text;
   return { base64: Buffer.from(bytes, "latin1").toString("base64") };
 }
@@ -21,7 +21,7 @@ export function bytesFromJson(value: unknown): ByteString | null {
   return typeof base64 === "string" && Object.keys(others).length === 0 ? bytesFromBase64(base64) : null;
 }
 
-/** Returns null for text that is not exactly what base64 makes of some bytes. */
+/** Decodes base64. Returns null unless the text is canonical. */
 export function bytesFromBase64(text: string): ByteString | null {
   const bytes = Buffer.from(text, "base64");
   return bytes.toString("base64") === text ? bytes.toString("latin1") : null;

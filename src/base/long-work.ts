@@ -1,8 +1,8 @@
-/** Lets code that runs for long without returning to the event loop show that it advances. No timer fires meanwhile. */
+/** Lets long synchronous work report progress while it blocks the event loop and no timer can fire. */
 
 const listeners = new Set<() => void>();
 
-/** Cheap enough to be called for every key. */
+/** Reports that synchronous work is making progress. Cheap enough to call for every key. */
 export function reportLongWork(): void {
   for (const listener of listeners) listener();
 }

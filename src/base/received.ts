@@ -1,4 +1,4 @@
-/** Checks of what clients and other servers send. */
+/** Validates values received from clients and peers. */
 import { RaftKvError } from "./errors.ts";
 
 export function invalid(message: string): RaftKvError {

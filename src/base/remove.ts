@@ -1,7 +1,7 @@
 /**
  * Removes an element from a short list. Returns false if it was not there.
  *
- * Such lists hold what comes and goes with every call. A Set or Map replaces its table after a few deletions, and each old table
+ * Per-call state is kept in lists to save memory. A Set or Map replaces its table after a few deletions, and each old table
  * refers to the next one: all of them, with their elements, stay until a full garbage collection.
  */
 export function remove<T>(list: T[], element: T): boolean {

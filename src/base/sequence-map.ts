@@ -3,11 +3,13 @@ const NO_KEYS = Array.from({ length: FIRST_SLOTS }, () => 0);
 const NO_VALUES = Array.from({ length: FIRST_SLOTS }, () => undefined);
 
 /**
- * A map for integers of which those that are present at one time are nearly consecutive, such as the numbers of unanswered calls.
- * A Map would keep what it has lost: see remove.ts.
+ * A map for nearly consecutive integer keys, such as the ids of in-flight calls. Unlike a Map, it does not retain
+ * deleted values until a full garbage collection (see remove.ts).
+ *
+ * Example: with 8 slots, keys 17 and 18 use slots 1 and 2. Key 25 also maps to slot 1, so it goes to an overflow Map.
  */
 export class SequenceMap<V> {
-  /** A key is in the slot that its lowest bits name, unless another one was there. */
+  /** A key's low bits select its slot. Colliding keys go to `#others`. */
   #keys: number[] = NO_KEYS.slice();
   #values: (V | undefined)[] = NO_VALUES.slice();
   #others: Map<number, V> | null = null;
@@ -38,7 +40,7 @@ export class SequenceMap<V> {
     this.#size -= 1;
   }
 
-  /** In the order of the keys. The map may change meanwhile. */
+  /** Returns a copy of the values in key order, so the caller may modify the map while iterating. */
   values(): readonly V[] {
     return this.#entries()
       .toSorted(([a], [b]) => a - b)

@@ -22,10 +22,10 @@ export function encodeText(text: string): Buffer {
   return Buffer.from(bytes);
 }
 
-/** Returns whether the bytes are valid UTF-8 in this sense. */
+/** Returns whether the bytes are valid WTF-8: UTF-8 that may contain lone surrogates. */
 export function isText(bytes: Uint8Array): boolean {
   if (isUtf8(bytes)) return true;
-  // Decoding 1 MB with a lone surrogate took 490 ms, before the rights of the client were known.
+  // Validate without decoding. Decoding 1 MB with a lone surrogate takes 490 ms, and this runs before authorization.
   const copy = new Uint8Array(bytes);
   for (let at = 0; at < bytes.length; at += 1) {
     const surrogate = bytes[at] === 0xed ? surrogateAt(bytes, at) : null;
@@ -39,7 +39,8 @@ export function isText(bytes: Uint8Array): boolean {
 
 /** Returns the string from `start` to `end`; null if it is invalid. It does not refer to the buffer. */
 export function decodeTextAt(bytes: Buffer, start: number, end: number): string | null {
-  // Takes half as long as a view and the strict decoder, but replaces invalid bytes by this character.
+  // `toString` is twice as fast as the strict decoder, but turns invalid bytes into U+FFFD. Decode strictly only in
+  // that case.
   const text = bytes.toString("utf8", start, end);
   return text.includes("\ufffd") ? decodeText(bytes.subarray(start, end)) : text;
 }

@@ -24,7 +24,7 @@ export const limitSize: ValueReader<number> = {
   read: (text) => amountOf(text, true),
 };
 
-/** With `isRounded`, a number with a unit need not come to a whole one. */
+/** Parses an amount such as "1.5GB", or returns null. With `isRounded`, a fractional result with a unit is rounded. */
 function amountOf(text: string, isRounded: boolean): number | null {
   const [, digits, letter, binary] = /^(\d+(?:_\d{3})*(?:\.\d+)?) ?(?:([kmgt])(i)?)?b?$/i.exec(text) ?? [];
   if (digits === undefined) return null;

@@ -23,12 +23,12 @@ export interface Config {
   readonly limits: Limits;
   readonly snapshot: SnapshotSettings;
   readonly history: HistorySettings;
-  /** Takes the place of `history`. */
+  /** Auto-compaction as in etcd. If set, it overrides `history`. */
   readonly retention: Retention | null;
   readonly space: {
     /** The size of keys and history at which the alarm NOSPACE is raised; null: none. */
     readonly quotaBytes: number | null;
-    /** null: it follows from the memory of the machine. */
+    /** The memory limit of the key index. If null, it is derived from the machine's memory. */
     readonly maxIndexBytes: number | null;
   };
   readonly frontEnd: {
@@ -43,7 +43,7 @@ export interface Config {
   readonly logLevel: LogLevel;
   /** Whether a member counts the load of clients and prefixes. */
   readonly hasAccounting: boolean;
-  /** From how long a whole call, or its work in the store, is logged as slow. */
+  /** Thresholds above which a whole call, or its work in the store, is logged as slow. */
   readonly slow: { readonly callMs: number; readonly applyMs: number };
 }
 
@@ -63,7 +63,7 @@ export interface Limits {
   readonly maxPendingBytes: number;
 }
 
-/** Beyond these, the leader lets all servers forget the oldest changes. */
+/** Limits on the MVCC history. Above them, the leader compacts the oldest revisions. */
 export interface HistorySettings {
   readonly revisions: number;
   readonly bytes: number;
@@ -81,7 +81,7 @@ export interface SnapshotSettings {
   readonly bytes: number;
   /** Entries that stay in the log behind a snapshot, so that a slow follower needs no snapshot. */
   readonly keepEntries: number;
-  /** Whether a quiet server keeps these entries, too. True if `keep_entries` is above its default. */
+  /** Whether an idle server also retains `keepEntries` log entries. True if `keep_entries` is above its default. */
   readonly keepsWhenQuiet: boolean;
   /** The limit for sending snapshots, to all followers together. */
   readonly transferBytesPerSecond: number;
@@ -89,7 +89,7 @@ export interface SnapshotSettings {
 
 const DEFAULT_PATH = "config.ini";
 
-/** The room that a queued write needs beside its key and value, rounded up generously. */
+/** A generous estimate of the memory that a queued write needs besides its key and value. */
 const PENDING_OVERHEAD_BYTES = 1024;
 
 /**
@@ -157,7 +157,7 @@ export function serverAddress(config: Config, id: number): string {
   return `${isIPv6(host) ? `[${host}]` : host}:${serverPort(config, id)}`;
 }
 
-/** How to reach a server that listens on every address. No certificate is for 0.0.0.0. */
+/** Maps wildcard listen addresses to loopback for dialing, because no certificate is valid for 0.0.0.0. */
 const LOCAL_HOSTS: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 
 /** Returns the port of server `id`, which is above 65,535 for ids that are too high for `basePort`. */

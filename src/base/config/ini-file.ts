@@ -12,7 +12,7 @@ import { RaftKvError } from "../errors.ts";
 import { printable } from "../observability/printable.ts";
 
 export interface IniSetting {
-  /** "" before the first section. */
+  /** The section name, or "" for a setting before the first section header. */
   readonly section: string;
   readonly key: string;
   readonly value: string;

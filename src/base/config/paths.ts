@@ -23,7 +23,7 @@ export const stateDirectory: ValueReader<string> = {
 
 function readPath(text: string): string | null {
   if (/["'\p{Cc}]/u.test(text)) return null;
-  // Releases up to 0.1 created a directory named "~". A server that left it would start without its data.
+  // Do not expand a path that exists literally: releases up to 0.1 created a directory named "~", which holds the data.
   if (!/^[~$]/.test(text) || existsSync(text)) return text;
   return HOME.test(text) ? text.replace(HOME, () => homedir()) : null;
 }

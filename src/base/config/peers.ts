@@ -8,12 +8,12 @@ import { port, serverId, serverIds } from "./value-reader.ts";
 
 export interface PeerAddress {
   readonly id: number;
-  /** "host:port". */
+  /** The peer's address as "host:port". */
   readonly address: string;
 }
 
 export interface HostAndPort {
-  /** Without brackets. */
+  /** A host name or an IP address. IPv6 addresses have no brackets. */
   readonly host: string;
   readonly port: number;
 }
@@ -27,7 +27,7 @@ export const ADDRESS_EXPECTED = "a reachable host:port, such as 10.0.0.1:9001 or
 
 const HOST_AND_PORT = /^(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):(\d{1,5})$/;
 
-/** To listen on one of these means to listen on every address of the machine. Nothing can connect to them. */
+/** Wildcard hosts, which are valid for listening but not for dialing. */
 const ANY_HOSTS: ReadonlySet<string> = new Set(["0.0.0.0", "::"]);
 
 const LOOPBACK_HOSTS = ["127.0.0.1", "::1"];
@@ -82,13 +82,14 @@ export function parseHostAndPort(text: string): HostAndPort | null {
 /** A URL as etcd accepts it: "http://host:port", "https://host:port", or that of a Unix socket. */
 export interface ServerUrl extends HostAndPort {
   readonly isTls: boolean;
-  /** Only for "unix://PATH" and "unixs://PATH". Only this machine reaches a socket, so the host is localhost, and the port 0. */
+  /** The path in a "unix://PATH" or "unixs://PATH" URL. For such URLs, `host` is "localhost" and `port` is 0. */
   readonly socketPath?: string;
 }
 
 /** Returns null when the text is no ServerUrl. Port 0 is allowed: to listen there means to take any free port. */
 export function parseUrl(text: string): ServerUrl | null {
-  // The path of a socket has at most 107 bytes. That of a member is sent in headers, and in lists with commas.
+  // A socket path has at most 107 bytes. Its characters are restricted because it is sent in headers and
+  // comma-separated lists.
   const [, secure, socketPath] = /^unix(s?):\/\/((?:(?![%,])[!-~]){1,105})$/.exec(text) ?? [];
   if (socketPath !== undefined) return { host: "localhost", port: 0, isTls: secure !== "", socketPath };
   // A host name has at most 253 characters.
@@ -109,7 +110,10 @@ export function formatAddress(address: HostAndPort & Pick<ServerUrl, "socketPath
   return `${host}:${address.port}`;
 }
 
-/** Returns a path with a slash, which no other host has. It is not made absolute: it can have only about 100 bytes. */
+/**
+ * Returns the socket path with a slash, which tells it from a host name. It stays relative to fit the limit of about
+ * 100 bytes.
+ */
 export function socketHost(path: string): string {
   return path.includes("/") ? path : `./${path}`;
 }
@@ -133,7 +137,7 @@ export function listenHosts(baseAddress: string): readonly string[] {
   switch (baseAddress) {
     case "localhost":
       return LOOPBACK_HOSTS;
-    // A further IPv6 host on the same port would be refused.
+    // "::" already covers "::1", and binding both to one port would fail.
     case "::":
       return ["::"];
     case "0.0.0.0":

@@ -13,7 +13,8 @@ export const SMALL_RESERVATIONS: RuntimeSettings = {
 
 export const MEMBER_SETTINGS: RuntimeSettings = {
   ...SMALL_RESERVATIONS,
-  // The bytes that are allocated between two collections. By default they grow with the heap, in which the index counts.
+  // Caps the bytes allocated between two garbage collections. The default grows with the heap, which includes the key
+  // index.
   BUN_JSC_gcMaxHeapSize: "6291456",
   // With these four, a full collection is due when the heap has grown by a fifth: (factor - 1) / ratio - factor.
   // By default, most of a busy member's memory is garbage. The second and third set the factor on machines with more than 16 GB.

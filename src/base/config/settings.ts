@@ -9,7 +9,7 @@ import { COMPACTION_MODES, retentionValue } from "./retention.ts";
 import { host, inAnyCase, integer, oneOf, port, serverIds, truth, type ValueReader } from "./value-reader.ts";
 
 interface Setting<T> {
-  /** As it would be written. */
+  /** The default value, as it would be written in config.ini. */
   readonly default: string;
   readonly reader: ValueReader<T>;
 }

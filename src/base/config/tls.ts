@@ -8,14 +8,14 @@ import type { SettingValues } from "./settings.ts";
 export interface CertificateFiles {
   readonly cert: string;
   readonly key: string;
-  /** The CAs that sign the certificates of others. */
+  /** The CA bundle that verifies the other side's certificate. */
   readonly ca: string;
 }
 
 export interface TlsConfig {
-  /** For the port of a frontend; null: without TLS. */
+  /** The certificates of a frontend's client port, or null for plaintext. */
   readonly clients: CertificateFiles | null;
-  /** For the ports of servers, and for connections to them; null: without TLS. */
+  /** The certificates for server ports and for connections to them, or null for plaintext. */
   readonly servers: CertificateFiles | null;
   /** Whether clients of a frontend need a certificate. Those of a server always do. */
   readonly clientAuth: boolean;
@@ -53,7 +53,7 @@ export function clientFilesIn(directory: string) {
   return existsSync(files.cert) ? files : { ca: files.ca, cert: null, key: null };
 }
 
-/** The names are those in the secrets of Kubernetes. */
+/** Returns the certificate paths in `directory`, using the file names of a Kubernetes TLS secret. */
 function certificateFilesIn(directory: string): CertificateFiles {
   const at = (name: string): string => join(directory, name);
   return { cert: at("tls.crt"), key: at("tls.key"), ca: at("ca.crt") };

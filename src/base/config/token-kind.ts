@@ -18,7 +18,7 @@ export const JWT_METHODS = [
 export interface JwtSettings {
   readonly kind: "jwt";
   readonly method: (typeof JWT_METHODS)[number];
-  /** null: this member only checks tokens that others have signed. */
+  /** The file with the signing key. If null, this member can verify tokens but not issue them. */
   readonly privateKeyPath: string | null;
   readonly publicKeyPath: string | null;
   readonly lifetimeMs: number;

@@ -8,7 +8,7 @@ export interface ValueReader<T> {
   read(text: string): T | null;
 }
 
-/** With a higher id, base_port + id would be no port even for the lowest base_port. */
+/** The highest server id for which base_port + id can be a valid port. */
 export const MAX_SERVER_ID = 65_534;
 
 /** A whole number from `min` to `max` in plain decimal digits. */
@@ -43,7 +43,7 @@ export function oneOf<const T extends string>(choices: readonly T[]): ValueReade
   };
 }
 
-/** An address of this machine. */
+/** Parses a host to listen on. */
 export const host: ValueReader<string> = {
   expected: "an IPv4 address, an IPv6 address without brackets, or localhost",
   read: (text) => (text === "localhost" || isIP(text) !== 0 ? text : null),

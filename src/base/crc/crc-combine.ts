@@ -1,6 +1,6 @@
 const POLYNOMIAL = 0xedb88320 | 0;
 
-/** Element n is x^(8 * 2^n). Bit 31 stands for x^0. It grows as needed. */
+/** Element n is x^(8 * 2^n) modulo the CRC polynomial, with bit 31 as x^0. The table is extended on demand. */
 const factors: number[] = [1 << 23];
 
 /** Returns the CRC-32 of two byte sequences in a row, from the CRC-32 of each and the length of the second. */
@@ -15,7 +15,7 @@ export function combineCrc32(first: number, second: number, secondBytes: number)
   return (shifted ^ second) >>> 0;
 }
 
-/** Uses masks, because the CPU cannot predict branches on the bits of a checksum. */
+/** Multiplies two polynomials modulo the CRC polynomial. Uses masks, because branches on checksum bits are unpredictable. */
 function product(left: number, right: number): number {
   let sum = 0;
   let term = right;

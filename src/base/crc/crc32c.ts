@@ -1,6 +1,6 @@
 /** CRC-32C, which etcd uses. Bun has only the other CRC-32. */
 
-/** Eight tables of 256 entries: the nth has the effect of a byte that n more bytes follow. */
+/** Slicing-by-8 lookup tables: table n holds the contribution of a byte that is followed by n more bytes. */
 const TABLES = new Int32Array(8 * 256);
 for (let at = 0; at < TABLES.length; at++) {
   let rest = at < 256 ? at : (TABLES[at - 256] as number);
@@ -8,7 +8,7 @@ for (let at = 0; at < TABLES.length; at++) {
   TABLES[at] = rest;
 }
 
-/** Returns the checksum of `bytes` behind bytes whose checksum is `before`. */
+/** Returns the CRC-32C of `bytes`, continuing from the running checksum `before`. */
 export function crc32c(bytes: Uint8Array, before: number = 0): number {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   let rest = ~before;
@@ -25,7 +25,7 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
  */
 const [NEAR, MIDDLE, FAR] = [767, 2524, 5275];
 
-/** As `crc32c`, but overwrites the bytes, which must begin at a multiple of 4. For long ones, it takes a third of the time. */
+/** Computes `crc32c` three times faster for long inputs, but overwrites `bytes`, which must be 4-byte aligned. */
 export function crc32cInPlace(bytes: Uint8Array, before: number): number {
   const words = new Int32Array(bytes.buffer, bytes.byteOffset, bytes.length >>> 2);
   const cleared = words.length - FAR;

@@ -6,7 +6,7 @@ const BYTE_STEPS = Int32Array.from({ length: 256 }, (_, byte) => crc32(Uint8Arra
 
 /** The CRC-32 of a window that moves over a sequence byte by byte. */
 export class RollingCrc32 {
-  /** By byte: what it adds to the checksum of the window behind it. */
+  /** For each byte value, the term to XOR out of the checksum when that byte leaves the window. */
   readonly #leavingTerms: Int32Array;
   #checksum: number;
 

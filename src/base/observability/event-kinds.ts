@@ -4,7 +4,10 @@ export type EventLevel = "info" | "warn" | "error";
 
 interface KindTraits {
   readonly level: EventLevel;
-  /** What callers other than root read instead of the text, which may have names, keys, paths or addresses. null: it never has. */
+  /**
+   * The text shown to non-root callers, since the full text may contain names, keys, paths or addresses. Null if it
+   * never does.
+   */
   readonly redacted: string | null;
 }
 
@@ -62,7 +65,7 @@ export const EVENT_KINDS = {
 
 export type EventKind = keyof typeof EVENT_KINDS;
 
-/** Accepts the kinds of later releases, too. */
+/** Returns the level and redaction of an event kind. Unknown kinds from later releases get safe defaults. */
 export function traitsOf(kind: string): KindTraits {
   return Object.hasOwn(EVENT_KINDS, kind)
     ? EVENT_KINDS[kind as EventKind]

@@ -9,7 +9,7 @@
  */
 import { printable } from "./printable.ts";
 
-/** From the least to the most important. */
+/** Log levels in ascending order of severity. */
 export const LOG_LEVELS = ["debug", "info", "warn", "error"] as const;
 
 export type LogLevel = (typeof LOG_LEVELS)[number];
@@ -63,7 +63,7 @@ interface PlainError {
   readonly cause?: PlainError;
 }
 
-/** An error may be its own cause, directly or further down. */
+/** Limits how many nested causes are logged, because a chain of causes can be cyclic. */
 const MAX_CAUSES = 4;
 
 function plainError(error: Error, causes = MAX_CAUSES): PlainError {

@@ -9,14 +9,14 @@ import { fstatSync, writeSync } from "node:fs";
 
 const MAX_WAITING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
-/** How long an exit waits for a reader that takes nothing. */
+/** How long the flush at exit waits for a stalled reader. */
 const EXIT_PATIENCE_MS = 1000;
 /** PIPE_BUF: a pipe that is ready takes this much without waiting. */
 const CHUNK_BYTES = process.platform === "darwin" ? 512 : 4096;
 const POLLOUT = 4;
 
 export class LogOutput {
-  /** Since the start of the process. */
+  /** The number of log lines dropped since the process started. */
   droppedLines = 0;
   readonly #descriptor: number;
   readonly #isReady: () => boolean;
@@ -46,7 +46,7 @@ export class LogOutput {
     this.#flush();
   }
 
-  /** Writes what the descriptor takes now. Returns whether it took anything. */
+  /** Writes queued lines until the descriptor would block. Returns whether anything was written. */
   #flush(): boolean {
     let hasWritten = false;
     for (let line = this.#waiting[0]; line !== undefined && this.#isReady(); line = this.#waiting[0]) {
@@ -93,11 +93,11 @@ export class LogOutput {
   }
 }
 
-/** Returns a function that tells whether a write would return at once. Without access to the C library, it always says so. */
+/** Returns a function that polls whether a write would not block. If libc cannot be loaded, it always returns true. */
 function readinessOf(descriptor: number): () => boolean {
   try {
     if (fstatSync(descriptor).isFile()) return () => true;
-    // The loader of musl answers to this name, too.
+    // musl's dynamic loader also resolves "libc.so.6".
     const library = process.platform === "darwin" ? "libSystem.B.dylib" : "libc.so.6";
     const { poll } = dlopen(library, { poll: { args: ["ptr", "u64", "i32"], returns: "i32" } }).symbols;
     // struct pollfd, little-endian. An error of the descriptor counts as ready: the write reports it.

@@ -5,32 +5,32 @@ import { LogOutput } from "./log-output.ts";
 import type { RotatedLog } from "./rotated-log.ts";
 
 /**
- * The kind under which a member's journal records a line. Absent: "warning" or "error".
- * null: it is not recorded, because another event tells it, or it is routine for clients.
+ * The event kind under which the member's event journal records a log line. Undefined means "warning" or "error". Null
+ * skips the journal, for routine client errors and for lines that another event covers.
  */
 export type LoggedEvent = EventKind | null | undefined;
 
 /** Writes log lines under one name. Its methods never throw. */
 export interface Logger {
-  /** For developers who look for a fault in RaftKV. */
+  /** Logs details for debugging RaftKV itself. */
   debug(message: string, fields?: LogFields): void;
-  /** Normal events that operators want to know about. */
+  /** Logs a normal event of interest to operators. */
   info(message: string, fields?: LogFields): void;
-  /** Events that operators should look into. */
+  /** Logs an event that operators should investigate. */
   warn(message: string, fields?: LogFields, event?: LoggedEvent): void;
   error(message: string, fields?: LogFields, event?: LoggedEvent): void;
 }
 
 const STDERR = 2;
 
-/** Lines below this level are not written. Before `configureLogging` none is. */
+/** The index of the lowest level that is logged. Nothing is logged until `configureLogging` is called. */
 let leastLevel: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
   readonly descriptors: readonly number[];
-  /** A further file, which is never a terminal. */
+  /** An additional log file with rotation. */
   readonly rotated?: Pick<RotatedLog, "write"> | undefined;
-  /** null: JSON for programs, and the short form at a terminal. */
+  /** The line format. Null selects "console" at a terminal, and "json" otherwise. */
   readonly format: "json" | "console" | null;
 }
 

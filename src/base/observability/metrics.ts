@@ -1,12 +1,10 @@
-/**
- * What Prometheus reads from a process. Values are read when it asks, and its official client library writes the answer.
- */
+/** Prometheus metrics. Values are collected at scrape time, and formatted by the official client library. */
 import { readdirSync, readFileSync } from "node:fs";
 import type { MetricValueWithName } from "@prometheus-io/client";
 
 export interface Metric {
   readonly name: string;
-  /** One line. */
+  /** The one-line HELP text. */
   readonly help: string;
   readonly type: "counter" | "gauge" | "histogram";
   readonly samples: readonly Sample[];
@@ -21,13 +19,13 @@ export type Sample<Value = number | Histogram> = readonly [Labels, Value];
 /** One value without labels, or one for each set of labels. */
 type Values<Value> = Value | readonly Sample<Value>[];
 
-/** In seconds: from 0.1 ms to 6.6 s. */
+/** The default bucket bounds in seconds, doubling from 0.1 ms to 6.6 s. */
 const BOUNDS = Array.from({ length: 17 }, (_, exponent) => 2 ** exponent / 10_000);
 
-/** Counts durations. That takes 0.02 µs here, and 0.55 µs with the library's histogram, for every call in every process. */
+/** A latency histogram for hot paths. An observation takes 0.02 µs, against 0.55 µs with the Prometheus library. */
 export class Histogram {
   readonly #bounds: readonly number[];
-  /** By index in the bounds; the last one counts what took longer. */
+  /** The count per bucket. The last element is the +Inf bucket. */
   readonly #counts: Float64Array;
   #sum = 0;
 
@@ -72,7 +70,7 @@ export class Histogram {
     this.#sum += seconds;
   }
 
-  /** Returns a function that observes the time since. */
+  /** Starts a timer, and returns a function that records the elapsed time. */
   start(): () => void {
     const startMs = performance.now();
     return () => this.observe(performance.now() - startMs);
@@ -97,7 +95,7 @@ export class Histogram {
   }
 }
 
-/** For durations. */
+/** Returns monotonic time for measuring durations. */
 export function monotonicMs(): number {
   return performance.now();
 }
@@ -167,10 +165,10 @@ export function anonymousBytes(): number {
   return lastAnonymousBytes ?? residentBytes();
 }
 
-/** Computed once, because alert rules take each change for a restart. */
+/** The process start time. Computed once, because alert rules treat any change as a restart. */
 let startSeconds: number | null = null;
 
-/** Every process has these, whatever it does. */
+/** Returns the CPU, memory and file descriptor metrics that every process exports. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
   startSeconds ??= epochSeconds() - process.uptime();
@@ -189,7 +187,7 @@ function openFiles(): readonly Metric[] {
     const limit = Number(
       /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "latin1"))?.[1] ?? Infinity,
     );
-    // etcd has both names.
+    // etcd exports each of these values under two names, so dashboards may use either.
     return [
       ...["process_open_fds", "os_fd_used"].map((name) =>
         gauge(name, "Open files and connections of the process.", count),

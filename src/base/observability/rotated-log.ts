@@ -19,9 +19,9 @@ import { createGzip } from "node:zlib";
 
 export interface Rotation {
   readonly maxBytes: number;
-  /** Older files are deleted. Infinity: none are. */
+  /** The age at which rotated files are deleted, or Infinity to keep them. */
   readonly maxAgeMs: number;
-  /** How many full files are kept. Infinity: all. */
+  /** The number of rotated files to keep, or Infinity for all. */
   readonly maxBackups: number;
   /** Whether names have the local time, not UTC. */
   readonly isLocalTime: boolean;
@@ -48,12 +48,12 @@ export class RotatedLog {
     this.#tidyLater();
   }
 
-  /** Never throws: with a full disk, there is nowhere to report that. */
+  /** Appends a line. Never throws, because there is nowhere to log a logging failure. */
   write(line: string): void {
     try {
       if (this.#bytes > 0 && this.#bytes + Buffer.byteLength(line) > this.#rotation.maxBytes) this.#rotate();
     } catch {
-      // The present file grows, and the next line tries again.
+      // Rotation failed. Keep writing to the current file, and retry with the next line.
     }
     try {
       this.#bytes += writeSync(this.#descriptor, line);
@@ -86,7 +86,7 @@ export class RotatedLog {
     this.#tidyLater();
   }
 
-  /** After a failure, the next rotation does what is left. */
+  /** Schedules the compression and pruning of rotated files. After a failure, the next rotation retries. */
   #tidyLater(): void {
     this.tidied = this.tidied.then(() => this.#tidy()).catch(() => {});
   }

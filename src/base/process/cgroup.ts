@@ -20,7 +20,7 @@ function memoryDirectories(root: string): readonly string[] {
     if (controllers !== "" && !controllers.split(",").includes("memory")) return [];
     const mount = `${root}/sys/fs/cgroup${controllers === "" ? "" : "/memory"}`;
     const names = path.split("/").filter((name) => name !== "");
-    // A container may see its own cgroup at the top, whatever the path says.
+    // Include every ancestor up to the mount point, where a container may find its own cgroup regardless of the path.
     return Array.from({ length: names.length + 1 }, (_, depth) =>
       [mount, ...names.slice(0, depth)].join("/"),
     );

@@ -1,19 +1,19 @@
 /** How a process divides its file descriptors. */
 export interface DescriptorShares {
-  /** For files, outgoing connections and the runtime. */
+  /** Descriptors reserved for files, outgoing connections and the runtime. */
   readonly files: number;
   /** The part of `files` for the value files that stay open. */
   readonly valueFiles: number;
-  /** For connections of other members and of probes, when clients have taken theirs. */
+  /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `connections`. */
   readonly spareConnections: number;
-  /** The rest, for connections at all ports together. */
+  /** Descriptors for incoming connections, across all ports. */
   readonly connections: number;
 }
 
 /** Bounds the memory of idle connections where descriptors are plentiful. */
 const MAX_CONNECTIONS = 100_000;
 
-/** Returns the shares of `limit` descriptors, which may be Infinity. */
+/** Divides `limit` descriptors, which may be Infinity. Example: 1,024 gives 288 for files, 85 spare and 651 for connections. */
 export function sharesOf(limit: number): DescriptorShares {
   const total = Math.min(limit, 2 * MAX_CONNECTIONS);
   const files = Math.floor(Math.min(total / 2, 256 + total / 32));

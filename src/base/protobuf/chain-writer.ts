@@ -2,18 +2,18 @@ import { ByteChain } from "../byte-chain.ts";
 import type { ByteRange } from "../byte-string.ts";
 import { MessageWriter } from "./message-writer.ts";
 
-/** Copying fewer bytes twice costs less than keeping track of them. */
+/** Shorter fields are copied, because that is cheaper than keeping a reference to them. */
 const MIN_LINKED_BYTES = 1024;
 
 interface Link {
   readonly range: ByteRange;
-  /** How many bytes of the writer's own buffer follow it. */
+  /** How many bytes of the writer's own buffer follow this range in the message. */
   readonly followingBytes: number;
 }
 
-/** Leaves long fields where they are until the message is complete. So `buffer`, `start` and `cutTo` must not be used. */
+/** A MessageWriter that references long fields instead of copying them. Callers must not use `buffer`, `start` or `cutTo`. */
 export class ChainWriter extends MessageWriter {
-  /** The last field first. */
+  /** The referenced fields, in reverse message order. */
   #links: Link[] = [];
   #linkedBytes = 0;
 
@@ -21,7 +21,7 @@ export class ChainWriter extends MessageWriter {
     return this.#ownBytes + this.#linkedBytes;
   }
 
-  /** Not `super.byteLength`, for which the compiled code calls the runtime. */
+  /** The bytes in the writer's own buffer. Avoids `super.byteLength`, which compiles to a runtime call. */
   get #ownBytes(): number {
     return this.buffer.length - this.start;
   }
@@ -42,7 +42,7 @@ export class ChainWriter extends MessageWriter {
     this.#linkedBytes += range.length;
   }
 
-  /** Also clears the writer, so that it keeps no large buffer alive. */
+  /** Returns a copy of the message. If long fields were referenced, clears the writer so that their buffers can be freed. */
   override toBuffer(freeBytes: number): Buffer {
     if (this.#linkedBytes === 0) return super.toBuffer(freeBytes);
     const chain = this.#chainWith(this.buffer, this.start);
@@ -51,13 +51,13 @@ export class ChainWriter extends MessageWriter {
     return copy;
   }
 
-  /** As `toBuffer`, but long fields are not copied at all. */
+  /** Returns the message without copying its long fields. */
   toChain(): Buffer | ByteChain {
     const own = super.toBuffer(0);
     return this.#linkedBytes === 0 ? own : this.#chainWith(own, 0);
   }
 
-  /** `bytes` has the content of the writer's own buffer, from `first` to its end. */
+  /** Interleaves the referenced fields with the writer's own content, which is `bytes` from offset `first` on. */
   #chainWith(bytes: Buffer, first: number): ByteChain {
     const ranges: ByteRange[] = [];
     let start = first;

@@ -11,7 +11,7 @@ const GROUP = 3;
 const GROUP_END = 4;
 const FOUR_BYTES = 5;
 
-/** The largest number below 2^63, which would be written as a negative one. */
+/** The largest double below 2^63. 2^63 itself would be encoded as a negative int64. */
 const MAX_INTEGER = 2 ** 63 - 1024;
 
 /** Converts between an integer of 64 bits and its halves, the low one first. Arithmetic with bigints would allocate at each step. */
@@ -68,7 +68,7 @@ export class MessageCursor {
     return first;
   }
 
-  /** Apart, so that the compiler copies only the short case into its callers. */
+  /** Reads a multi-byte varint. Kept separate so that only the one-byte fast path is inlined into callers. */
   #longInteger(): number {
     const { bytes, end } = this;
     let value = 0;
@@ -82,10 +82,10 @@ export class MessageCursor {
     return this.wideInteger();
   }
 
-  /** As `integer`, for fields that mostly have more than 28 bits: `integer` would read their first bytes twice. */
+  /** Reads a varint. Faster than `integer` for fields that usually exceed 28 bits. */
   wideInteger(): number {
     let value = 0;
-    // A negative number is large when read without its sign, and its complement is small.
+    // Track the complement too: a negative number read as unsigned is too large for a double to hold exactly.
     let complement = 0;
     for (let scale = 1; scale < 2 ** 63; scale *= 0x80) {
       const byte = this.#byte();
@@ -107,13 +107,13 @@ export class MessageCursor {
     return text;
   }
 
-  /** Reads bytes that may be no text. */
+  /** Reads a bytes field, which need not be valid UTF-8. */
   byteString(): ByteString {
     const start = this.#skipBytes();
     return this.bytes.toString("latin1", start, this.at);
   }
 
-  /** Reads a message field by field. */
+  /** Returns a cursor over a nested message. */
   message(): MessageCursor {
     const start = this.#skipBytes();
     return new MessageCursor(this.bytes, start, this.at);
@@ -136,7 +136,7 @@ export class MessageCursor {
     throw malformed("an integer has more than 64 bits");
   }
 
-  /** As `bigInteger`, but returns a number, which is faster, whenever that is exact. So equal integers are `===`. */
+  /** Reads an int64 as a number if that is exact, and as a bigint otherwise. Equal integers therefore compare with `===`. */
   exactInteger(): number | bigint {
     const start = this.at;
     const value = this.integer();
@@ -171,7 +171,7 @@ export class MessageCursor {
     }
   }
 
-  /** Returns where the bytes begin. */
+  /** Skips a length-delimited field, and returns the offset of its content. */
   #skipBytes(): number {
     const length = this.integer();
     const start = this.at;

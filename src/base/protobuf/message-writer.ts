@@ -14,12 +14,13 @@ const FIRST_BYTES = 16 * 1024;
 const KEPT_BYTES = 1024 * 1024;
 
 /**
- * Writes an encoded message from its end to its beginning: the length of a field stands before its content, and is known
- * only after that was written.
+ * Encodes a protobuf message back to front, because a field's length precedes its content but is known only afterwards.
+ *
+ * Example: for field 1 = "hi", the writer stores 68 69, then prepends the length 02, and then the tag 0a.
  */
 export class MessageWriter {
   #bytes: Buffer;
-  /** What was written begins here, and ends with the buffer. */
+  /** The offset of the encoded bytes, which extend to the end of the buffer. */
   #start: number;
 
   /** The buffer grows beyond `capacity` if necessary. */
@@ -42,18 +43,18 @@ export class MessageWriter {
     return this.#start;
   }
 
-  /** Forgets what was written since `byteLength` had this value. */
+  /** Rolls the message back to an earlier `byteLength`. */
   cutTo(byteLength: number): void {
     this.#start = this.#bytes.length - byteLength;
   }
 
-  /** Forgets what was written. */
+  /** Empties the writer for the next message. */
   clear(): void {
     if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
     this.#start = this.#bytes.length;
   }
 
-  /** Writes into `target` from now on, before `end`. The caller knows that it has enough room. */
+  /** Redirects writing into `target`, backwards from `end`. The caller guarantees that the message fits. */
   moveTo(target: Buffer, end: number): void {
     this.#bytes = target;
     this.#start = end;
@@ -91,7 +92,7 @@ export class MessageWriter {
       this.#bytes[at++] = (rest - higher * 0x80) | 0x80;
       rest = higher;
     }
-    // Of a negative number, only the highest bit is left.
+    // The tenth byte of a negative varint holds only the sign bit.
     this.#bytes[at] = rest < 0 ? 1 : rest;
   }
 
@@ -122,7 +123,7 @@ export class MessageWriter {
     this.beginField(number, before);
   }
 
-  /** Makes a field of what was written since `byteLength` was `before`. */
+  /** Prepends the tag and length to the bytes written since `byteLength` was `before`. */
   beginField(number: number, before: number): void {
     this.integer(this.byteLength - before);
     this.integer(bytesTag(number));
@@ -147,7 +148,7 @@ export class MessageWriter {
     this.beginField(number, before);
   }
 
-  /** As `field`. */
+  /** Writes a byte range as a field, including its tag. An empty range is omitted. */
   rangeField(number: number, range: ByteRange): void {
     if (range.length === 0) return;
     this.range(range);
@@ -155,7 +156,7 @@ export class MessageWriter {
     this.integer(bytesTag(number));
   }
 
-  /** As `integer`, but exact from 2^53 on. */
+  /** Writes an int64 as a varint, without the loss of precision that a number has from 2^53 on. */
   bigInteger(value: bigint): void {
     WHOLE[0] = value;
     let low = HALVES[0] as number;
@@ -171,7 +172,7 @@ export class MessageWriter {
     this.#bytes[at] = low;
   }
 
-  /** Makes room for bytes that the caller fills in. Returns where they begin in `buffer`. */
+  /** Prepends `byteLength` bytes for the caller to fill, and returns their offset in `buffer`. */
   reserve(byteLength: number): number {
     if (byteLength > this.#start) {
       const usedBytes = this.#bytes.length - this.#start;

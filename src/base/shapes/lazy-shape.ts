@@ -4,7 +4,7 @@ import type { builders } from "./builders.ts";
 
 type Builders = typeof builders;
 
-/** What a shape accepts. */
+/** The type that a lazily built zod schema parses to. */
 export type Shaped<Shape extends () => z.ZodType> = z.infer<ReturnType<Shape>>;
 
 export function zod(): Builders {

@@ -1,7 +1,7 @@
 import { findSetting, type IniSetting } from "../ini-file.ts";
 import type { SettingValues } from "../settings.ts";
 
-/** Returns the ways in which release 0.0 could have meant the times of a file. */
+/** Returns fallback readings of the [Raft] timeouts, so that a config.ini written for release 0.0 stays valid. */
 export function withOldTimes(values: SettingValues, given: readonly IniSetting[]): readonly SettingValues[] {
   const defaults = Object.entries(OLD_TIMES).filter(([key]) => findSetting(given, "Raft", key) === null);
   const old = { ...values, Raft: { ...values.Raft, ...Object.fromEntries(defaults) } };
@@ -11,7 +11,7 @@ export function withOldTimes(values: SettingValues, given: readonly IniSetting[]
 /** The defaults of release 0.0. They apply to a file whose times do not fit today's defaults. */
 const OLD_TIMES = { tick_ms: 10, heartbeat_ms: 50, election_timeout_min_ms: 150 };
 
-/** Release 0.0 accepted an election timeout of one tick more than the heartbeat. With a finer tick, such times fit. */
+/** Shortens the tick, so that an election timeout only one tick above the heartbeat, which release 0.0 accepted, stays valid. */
 function withFinerTick(values: SettingValues): SettingValues {
   const { tick_ms: tick, ...times } = values.Raft;
   const multiples = [times.heartbeat_ms, times.election_timeout_min_ms, times.election_timeout_max_ms];
