@@ -1,18 +1,19 @@
 /**
- * Puts the files of a server in the place of etcd's. Each step is durable before the next one begins:
+ * Replaces etcd's files in a data directory with RaftKV's. Each step is durable before the next one begins:
  *
- *   1. Write the mark "converting".
- *   2. Create the files of the server.
- *   3. Rename "member" to "member.before-raftkv".
- *   4. Rename the mark to "member". Only then does the server start.
+ *   1. Write the marker file "converting".
+ *   2. Create RaftKV's files.
+ *   3. Rename etcd's directory "member" to "member.before-raftkv".
+ *   4. Rename the marker to "member". Only then does the server start.
  *
- * etcd ends when "member" is a plain file. Without that file, an etcd that is started here by mistake would serve an empty store.
- * The running server replaces the file by its stand-in (member-directory.ts).
+ * etcd exits if "member" is a plain file. Without that file, an etcd started here by mistake would serve an empty
+ * store. The running server later replaces the file with a placeholder database (member-directory.ts).
  *
- * What a start finds, where "member" is etcd's directory:
- *   the mark and "member"             the server has never run, and etcd may have: erase the server, and begin again
- *   the mark without "member"         make step 4
- *   a server and "member", no mark    refuse: each may have writes that the other lacks
+ * Recovery at startup, by what the directory contains:
+ *   the marker and "member"                  RaftKV has never run, and etcd may have: erase RaftKV's files and start
+ *   over
+ *   the marker without "member"              finish step 4
+ *   RaftKV's files and "member", no marker   refuse: each may have writes that the other lacks
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -37,7 +38,7 @@ ${SET_ASIDE} has etcd's files as they were before the conversion, without any la
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
   const isMarked = fs.exists(`${directory}/${MARK}`);
   if (!(await hasEtcdFiles(fs, directory))) {
-    // The process before may have ended between a change of names and its sync.
+    // Sync first: the previous process may have crashed between a rename and its directory sync.
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }
@@ -49,7 +50,10 @@ export async function needsConversion(fs: FileSystem, directory: string): Promis
   );
 }
 
-/** `create` makes step 2. Resolves to where etcd's files are then. After a rejection, they are in use or the server is complete. */
+/**
+ * Runs the conversion, with `create` as step 2, and resolves to the new path of etcd's files. After a failure, either
+ * etcd's files are still in place or RaftKV's are complete.
+ */
 export async function replaceEtcdFiles(
   fs: FileSystem,
   etcd: Pick<EtcdDirectory, "path" | "requireUnchanged">,
@@ -79,7 +83,7 @@ export async function replaceEtcdFiles(
   return `${path}/${aside}`;
 }
 
-/** Frees the disk space, which etcd needs. */
+/** Deletes the output of a failed conversion, so that etcd has the disk space to run again. */
 async function undo(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
   await eraseServers(fs, directory);

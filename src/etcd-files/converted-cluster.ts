@@ -1,4 +1,4 @@
-/** The cluster that a cluster of etcd becomes. Each member finds the same one in its own files, whatever its flags say. */
+/** Derives a RaftKV cluster from an etcd data directory. Every member derives the same cluster, regardless of its flags. */
 import { createHash } from "node:crypto";
 import { formatAddress, parseUrl } from "../base/config/peers.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
@@ -16,7 +16,10 @@ import type { LongIds } from "../engine/storage/member-ids.ts";
 import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 
-/** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
+/**
+ * The log position of a converted cluster. It restarts at 1, because etcd members with equal data can stop at different
+ * indexes.
+ */
 export const FIRST_POSITION = { index: 1, term: 1 } as const;
 
 export interface ConvertedMembers {
@@ -28,14 +31,14 @@ export interface ConvertedMembers {
 }
 
 export interface ConvertedCluster {
-  /** The members and their data, as text. */
+  /** Describes the source: its revision, state hash, etcd cluster id and member addresses. */
   readonly origin: string;
   readonly identity: Identity;
-  /** With the hashes of passwords that this member has. */
+  /** The imported state, including this member's own password hashes. */
   readonly state: KvState;
 }
 
-/** `isAlone`: the other members are left out. Throws RaftKvError "failedPrecondition". */
+/** Maps etcd's members to RaftKV members; with `isAlone`, only this one. Throws RaftKvError "failedPrecondition". */
 export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
   const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
   if (kept.length > MAX_MEMBERS)
@@ -54,8 +57,8 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
     throw notConverted(etcd.path, `two members have the peer address ${shared}`, how);
   }
-  // A voter without a name has never started, and gets its vote when it has caught up (M5). That is safe only while each majority
-  // includes a voter with a name: their logs then have every write.
+  // A voter without a name has never started, so it joins as a non-voter until it has caught up. That is safe only if
+  // every majority includes a named voter, because the named voters' logs then hold every write.
   const voters = sorted.filter(({ attributes }) => !attributes.isLearner);
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
@@ -69,14 +72,14 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   };
 }
 
-/** The id of the cluster follows from its origin, so that a member can repeat an interrupted conversion. */
+/** Builds the converted cluster. Its id is a hash of the source, so repeating an interrupted conversion gives the same id. */
 export function convertedCluster(
   etcd: EtcdDirectory,
   { serverId, members, attributes, longIds }: ConvertedMembers,
   imported: KvState,
   onHashStep: () => void = () => {},
 ): ConvertedCluster {
-  // The hash does not cover saved times, and this member may lack the renewal that has undone one (W5).
+  // Drop checkpointed lease TTLs: the hash does not cover them, and this member may have missed a later renewal.
   const { leases } = imported.store;
   for (const { id } of leases.all()) leases.setRemaining(id, null);
   const state = {
@@ -92,7 +95,7 @@ export function convertedCluster(
   return { origin, identity: { clusterId, serverId, members, longIds }, state };
 }
 
-/** `auth`: the users and roles that all members begin with. */
+/** Returns the initial hard state and snapshot. `auth` holds the users and roles that all members start with. */
 export function convertedBeginning({ identity, state }: ConvertedCluster, auth: AuthState): Beginning {
   const { hardState, snapshot } = restoredBeginning(
     { info: { position: FIRST_POSITION }, state: { ...state, auth } },
@@ -104,7 +107,7 @@ export function convertedBeginning({ identity, state }: ConvertedCluster, auth: 
   };
 }
 
-/** Leaves out the hashes of passwords: each member of etcd 3.4 draws its own salts, and keeps them in later versions. */
+/** Hashes the state without password hashes, which differ between members that ever ran etcd 3.4: each drew its own salts. */
 function hashOf({ store, auth: own, clusterInfo, retries }: KvState, onStep: () => void): string {
   const users = new Map(
     Array.from(own.users, ([name, user]) => [name, { ...user, passwordHash: user.passwordHash && "some" }]),

@@ -44,24 +44,27 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly databasePath: string;
   readonly clusterId: EtcdId;
   readonly memberId: EtcdId;
-  /** This member is among them. */
+  /** All members of the etcd cluster, including this one. */
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
-  /** They are not converted. */
+  /** Whether the directory has keys of etcd's v2 API, which are not converted. */
   readonly hasV2Keys: boolean;
   readonly isAuthEnabled: boolean;
-  /** The fence is not converted. */
+  /** Whether etcd's writes are blocked by a fence (fence.ts). The converted cluster has no fence. */
   readonly isFenced: boolean;
   /** Whether a clean stop leaves the index of the last entry in the database, as from 3.5 on. */
   readonly recordsEveryEntry: boolean;
   /** Throws if the log has a write that the database lacks. */
   requireWholeLog(): void;
-  /** Its store reads the database until this object is disposed. Rejects as `openEtcdDirectory`. */
+  /** Imports the state, whose values are read from the database until this object is disposed. Rejects with RaftKvError. */
   readState(progress: ImportProgress): Promise<KvState>;
   /** Rejects if etcd has written anything since the directory was opened. */
   requireUnchanged(): Promise<void>;
 }
 
-/** `logDirectory`: --wal-dir. Rejects with RaftKvError "failedPrecondition", which names the snapshot procedure, and "io". */
+/**
+ * Opens the data directory of a stopped etcd. `logDirectory` is its --wal-dir. Rejects with RaftKvError "io", or with
+ * "failedPrecondition" and advice on migrating by snapshot.
+ */
 export async function openEtcdDirectory(
   fs: FileSystem,
   path: string,
@@ -167,7 +170,7 @@ export async function inspectEtcdDirectory(
  */
 function firstLacking(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
-  /** Of each lease only the last change counts. But a grant does not bring back the keys of a revoked lease. */
+  /** Leases already seen in this backward scan. Their earlier grants are ignored, but not earlier revokes, which delete keys. */
   const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
@@ -186,7 +189,7 @@ function firstLacking(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: 
   return later.findLast((change) => !has(change))?.index ?? null;
 }
 
-/** etcd raises CORRUPT for the member that differs, or for 0 if it cannot tell which one does. */
+/** Returns whether `id` never belonged to a member, which marks a fence. A real CORRUPT alarm names a member, or 0. */
 function isInvented(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
   const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
   const known = ["0", ...snapshot.configuration.keys(), ...snapshot.removed, ...logged];

@@ -1,6 +1,11 @@
 /**
- * A fence is the alarm CORRUPT for a member that never existed. etcd then refuses to change keys and leases, but only when it
- * applies a request, so its log goes on growing. Functions that get a BoltReader throw as it does.
+ * A fence blocks writes to etcd: it is a CORRUPT alarm for a member id that never existed. etcd rejects changes of keys
+ * and leases only when it applies them, so its WAL keeps growing.
+ *
+ * Example: entry 100 raises the fence, and entries 101 to 105 are puts. A database at index 100 is complete, because
+ * etcd rejects those five puts.
+ *
+ * Functions that take a BoltReader pass on its errors.
  */
 import { CORRUPT } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
@@ -20,15 +25,15 @@ export function corruptAlarmsIn(bolt: BoltReader): readonly EtcdId[] {
 }
 
 /**
- * Returns the changes after `appliedIndex`, without those that the database's `fences` show to be applied or refused.
- * Without the entry that raised a fence, nothing is known of what has happened to it since.
+ * Returns the changes after `appliedIndex` that the database may lack, omitting those that `fences` show to be applied
+ * or rejected. Omits none if the WAL no longer has the entry that raised a fence.
  */
 export function unsettledChanges(changes: Changes, appliedIndex: number, fences: readonly EtcdId[]): Changes {
   const raisedAt = fences.flatMap((fence) => indexOfRaise(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
   // A database with a fence has applied all entries before it, also those that etcd 3.4 does not record.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
-  // Members are taken from the log, so it does not help that the database has them.
+  // Keep membership changes even if the database has them, because membership is rebuilt from the WAL.
   return withoutRefused(changes, fences).filter(
     ({ kind, index }) => index > (kind === "member" ? appliedIndex : reachedIndex),
   );
@@ -44,8 +49,9 @@ function indexOfRaise(changes: Changes, appliedIndex: number, fence: EtcdId): nu
 }
 
 /**
- * Until 3.5, etcd obeys only the type of alarm that was raised last, and none after one was lifted. So NOSPACE can end the effect
- * of a fence that is still listed. An alarm changes nothing if one of its type is listed already.
+ * Drops the changes that a fence made etcd reject. Up to 3.5, etcd enforces only the alarm type raised last, and none
+ * after one is cleared, so NOSPACE can disable a fence that is still listed. A second alarm of a listed type has no
+ * effect.
  */
 function withoutRefused(changes: Changes, fences: readonly EtcdId[]): Changes {
   const listedByType = new Map<number, Set<EtcdId>>();

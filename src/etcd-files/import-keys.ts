@@ -14,12 +14,12 @@ import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import { compactedRevisionIn, decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
-/** Values that are so close in the file are read with one call. */
+/** Values at most this far apart in the file are fetched with one read. */
 const MAX_GAP_BYTES = 4096;
 const MAX_RUN_BYTES = 256 * 1024;
-/** As in a running store. */
+/** The same segment size limit that a running store uses. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
-/** Revision 1 is that of an empty store. Keys that have it are no changes. */
+/** The first revision that can be a change, because an empty store is at revision 1. */
 const FIRST_CHANGE: Revision = 2;
 
 interface KeyValue extends RecordHead {
@@ -29,14 +29,14 @@ interface KeyValue extends RecordHead {
   readonly valueAt: number;
 }
 
-/** Each is called with the bytes since its last call. */
+/** Progress callbacks. Each receives the bytes processed since its last call. */
 export interface KeyProgress {
   readonly indexed: (bytes: number) => void;
-  /** The segments are read, when the store is written somewhere. */
+  /** Called as the imported segments are read in order to write them out. */
   readonly copied: (bytes: number) => void;
 }
 
-/** Fills a store that has only its leases. Completes a compaction that etcd has begun. Throws as BoltReader. */
+/** Imports all key versions into a store that holds only leases, and finishes any pending compaction. Throws RaftKvError. */
 export function importKeys(bolt: BoltReader, store: RevisionStore, progress: KeyProgress): void {
   const compacted = compactedRevisionIn(bolt);
   const segmentBytes = Math.min(
@@ -59,7 +59,7 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   while (store.reclaimer.tidy(false) !== null) progress.indexed(0);
 }
 
-/** Yields the versions of all keys in the order of their revisions, each with its item. Throws as BoltReader. */
+/** Yields all key versions in revision order, each with its bbolt item. Throws RaftKvError on corruption. */
 export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, BoltItem], void, void> {
   const compacted = compactedRevisionIn(bolt);
   let last: ChangePlace = { revision: 1, number: -1, isDeletion: false };
@@ -76,13 +76,13 @@ export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, Bol
   }
 }
 
-/** After the compacted revision, no change is missing. */
+/** Returns whether a change directly follows `last`. Gaps are allowed only up to the compacted revision. */
 function follows({ revision, number }: ChangePlace, last: ChangePlace, compacted: Revision): boolean {
   if (revision === last.revision) return number === last.number + 1;
   return number === 0 && revision === Math.max(last.revision, compacted) + 1;
 }
 
-/** Returns null if the message does not fit its place. */
+/** Decodes an mvccpb.KeyValue. Returns null if it contradicts the revision under which it is stored. */
 function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: ChangePlace): KeyValue | null {
   let [keyAt, keyEnd, valueAt, valueEnd] = [0, 0, 0, 0];
   let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];
@@ -114,7 +114,7 @@ function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: ChangeP
   };
 }
 
-/** Collects the records of a segment, and then stands for its values file. */
+/** Collects the records of a segment, and then acts as its values file by reading from etcd's database. */
 class ImportedSegment implements SpoolFile {
   readonly #bolt: BoltReader;
   readonly #copied: (bytes: number) => void;
@@ -143,7 +143,7 @@ class ImportedSegment implements SpoolFile {
     this.#ends.push(this.#values.size);
   }
 
-  /** `revision`: that of the last record. */
+  /** Adds this segment to the store. `revision` is the revision of its last record. */
   loadInto(store: RevisionStore, revision: Revision): void {
     const keys = this.#keys;
     const info = {

@@ -14,7 +14,7 @@ import type { RaftSnapshot } from "./raft-snapshot.ts";
 import { BUCKETS } from "./schema.ts";
 import type { EtcdLog } from "./wal.ts";
 
-/** Throws as BoltReader. */
+/** Returns the current members by id. Throws RaftKvError if the files are corrupt or unreadable. */
 export function importMembers(
   bolt: BoltReader,
   log: EtcdLog,
@@ -47,12 +47,12 @@ export function importMembers(
   return members;
 }
 
-/** Returns whether the database has a member, now or as a removed one. Throws as BoltReader. */
+/** Returns whether the database lists `id` as a current or removed member. */
 export function wasStored(bolt: BoltReader, id: EtcdId): boolean {
   return [BUCKETS.members, BUCKETS.removedMembers].some((bucket) => bolt.get(bucket, id) !== null);
 }
 
-/** A restore gives its members names only in the database, or with 3.4 only in the entries that add them. */
+/** Returns a member's name and URLs. After a restore, the name is only in the database, or with etcd 3.4 only in the WAL. */
 function memberInSnapshot(
   bolt: BoltReader,
   { changes }: EtcdLog,
@@ -68,7 +68,10 @@ function memberInSnapshot(
   return { name, clientUrls, peerUrls: sources[0]?.peerUrls ?? [] };
 }
 
-/** etcd can refuse a change that is in its log. Its limit of learners is in no file, so only the database shows those. */
+/**
+ * Returns whether etcd accepted a logged MemberAdd. Its learner limit is stored nowhere, so a second learner counts
+ * only if the database has it.
+ */
 function wasAdded(
   bolt: BoltReader,
   change: MemberChange,

@@ -12,7 +12,7 @@ import type { BoltReader } from "./bbolt/reader.ts";
 import { decodeItem, numberIn } from "./items.ts";
 import { AUTH_KEYS, BUCKETS } from "./schema.ts";
 
-/** Throws as BoltReader. */
+/** Reads the users and roles. Throws RaftKvError if the database is corrupt or unreadable. */
 export function importUsers(bolt: BoltReader): AuthState {
   const roles = new Map(named(bolt, BUCKETS.roles, decodeRole));
   const found = named(bolt, BUCKETS.users, decodeUser);
@@ -27,7 +27,7 @@ export function importUsers(bolt: BoltReader): AuthState {
     users.set(name, { passwordHash, passwordRevision: revision, roles: known.toSorted() });
   }
   const tokenKey = isEnabled ? tokenKeyOf(users) : null;
-  // What a start would refuse is refused now.
+  // Validate with the loader used at startup, so that inconsistent users fail the import rather than the next start.
   const loader = new AuthLoader();
   const sections = authItems(new AuthState({ revision, tokenKey, users, roles }));
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
@@ -35,7 +35,7 @@ export function importUsers(bolt: BoltReader): AuthState {
   return auth;
 }
 
-/** Throws as BoltReader. */
+/** Returns whether authentication is enabled. Throws RaftKvError if the auth bucket is corrupt. */
 export function isAuthEnabledIn(bolt: BoltReader): boolean {
   const known: readonly string[] = Object.values(AUTH_KEYS);
   let isEnabled = false;
@@ -50,7 +50,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
   return isEnabled;
 }
 
-/** etcd's file has no key for tokens, and all members need the same one. The salts of the passwords make it secret. */
+/** Derives a token signing key, since etcd stores none and all members need the same one. The password salts keep it secret. */
 function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
   const hashes = Array.from(users.values(), ({ passwordHash }) => passwordHash);
   if (hashes.every((hash) => hash === null)) return NO_TOKEN_KEY;
@@ -84,7 +84,7 @@ function decodeUser(
       hasPassword = !options.find(integerTag(1)) || options.integer() === 0;
     } else cursor.skip(tag & 7);
   }
-  // With another hash than bcrypt, nobody can log in to etcd.
+  // etcd cannot verify a hash other than bcrypt, so such a user is imported without a password.
   return [name, { passwordHash: hasPassword && bcryptCost(hash) !== null ? hash : null, granted }];
 }
 
@@ -99,7 +99,7 @@ function decodeRole(cursor: MessageCursor): readonly [ByteString, readonly Permi
       granted.push(permission);
     } else cursor.skip(tag & 7);
   }
-  // etcd can have a range twice, and then grants both.
+  // Merge duplicate ranges: etcd can list a range twice, and then grants both kinds of access.
   const permissions: Permission[] = [];
   for (const next of granted.toSorted(byRange)) {
     const last = permissions.at(-1);

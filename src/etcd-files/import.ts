@@ -20,10 +20,10 @@ import { importUsers } from "./import-users.ts";
 import { decodeItem, numberIn } from "./items.ts";
 import { BUCKETS, META_KEYS, SNAPSHOT_HASH_BYTES } from "./schema.ts";
 
-/** In place of the id of the cluster, which etcd's file does not have. */
+/** A placeholder cluster id, because etcd's database does not store one. */
 const ETCD_CLUSTER = "etcd";
 
-/** Is told often how far a step has got. */
+/** Receives frequent progress reports during an import. */
 export type ImportProgress = (
   step: "checking" | "reading" | "copying",
   bytes: number,
@@ -32,10 +32,10 @@ export type ImportProgress = (
 
 const BLOCK_BYTES = 512;
 const NEWEST_MINOR = 7;
-/** etcd creates them at its first start. A damaged name must not pass for an empty bucket. */
+/** Buckets that every etcd database has. They are required, so that a corrupt bucket name is not mistaken for an empty bucket. */
 const NEEDED_BUCKETS = [BUCKETS.key, BUCKETS.meta, BUCKETS.lease, BUCKETS.auth, BUCKETS.users, BUCKETS.roles];
 
-/** Checks the SHA-256 at the end of a snapshot, if there is one. Rejects as BoltReader throws. */
+/** Verifies the SHA-256 at the end of a snapshot, if there is one. Rejects with RaftKvError. */
 export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgress): Promise<void> {
   const { file } = bolt;
   const rest = file.size % BLOCK_BYTES;
@@ -50,7 +50,7 @@ export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgre
     throw bolt.damaged(null, "the snapshot does not match its SHA-256");
 }
 
-/** The store reads its values from the file, which must stay open. Throws as BoltReader. */
+/** Imports an etcd database. The file must stay open, because the store reads its values from it. Throws RaftKvError. */
 export function importDatabase(bolt: BoltReader, progress: ImportProgress): SnapshotContent {
   checkSchema(bolt);
   // "etcdutl snapshot restore" of 3.4 leaves no term, and a new member has no index.
@@ -67,7 +67,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   importKeys(bolt, store, {
     indexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
     copied: (bytes) => {
-      // Each server of a restored cluster gets a copy.
+      // The progress wraps around, because the segments are copied once for each restored server.
       copiedBytes = (copiedBytes + bytes) % store.segments.size;
       progress("copying", copiedBytes, store.segments.size);
     },
@@ -79,7 +79,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
     auth,
     clusterInfo: new ClusterInfo(new Map(), [], SEGMENTS_VERSION),
   };
-  // The sections have the checksums of the segments.
+  // The sections include the segments' checksums, so this checksum covers all data.
   let checksum = 0;
   for (const section of sectionsOf(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;
@@ -96,7 +96,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   };
 }
 
-/** Throws as BoltReader. */
+/** Throws RaftKvError unless the file has etcd's buckets and a supported storage version. */
 export function checkSchema(bolt: BoltReader): void {
   const lacking = NEEDED_BUCKETS.find((bucket) => !bolt.has(bucket));
   if (lacking !== undefined)
@@ -115,7 +115,7 @@ export function checkSchema(bolt: BoltReader): void {
   }
 }
 
-/** Throws as BoltReader. */
+/** Yields all leases. Throws RaftKvError if one is corrupt. */
 export function* leasesIn(bolt: BoltReader): Generator<EtcdLease, void, void> {
   for (const item of bolt.items(BUCKETS.lease)) {
     const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
@@ -128,7 +128,7 @@ export function* leasesIn(bolt: BoltReader): Generator<EtcdLease, void, void> {
 interface EtcdLease {
   readonly id: LeaseId;
   readonly ttlSeconds: number;
-  /** At its last checkpoint; 0: there was none. */
+  /** The remaining TTL at the last lease checkpoint, or 0 if there was none. */
   readonly remainingSeconds: number;
 }
 

@@ -7,7 +7,7 @@ import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } fro
 
 export interface ChangePlace {
   readonly revision: Revision;
-  /** Counts the changes of a revision from 0. */
+  /** etcd's sub-revision: the position of the change within its transaction, from 0. */
   readonly number: number;
   readonly isDeletion: boolean;
 }
@@ -41,7 +41,7 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
   );
 }
 
-/** `offset`: of the item that has these bytes. */
+/** Decodes a revision in etcd's format. `offset` is its position in the file, for error messages. */
 export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): ChangePlace {
   const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
   const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
@@ -59,18 +59,18 @@ function countAt(bytes: Buffer, at: number): number | null {
 /** The id of a member or a cluster, in hexadecimal, as etcd prints it. */
 export type EtcdId = string;
 
-/** Returns a cursor at the value of a message's field; null if there is none. Throws as MessageCursor. */
+/** Returns a cursor at a field's value, or null if the field is absent. Throws if the message is malformed. */
 export function fieldOf(message: Buffer, tag: number): MessageCursor | null {
   const cursor = new MessageCursor(message);
   return cursor.find(tag) ? cursor : null;
 }
 
-/** Returns 0 if the message lacks the field. Throws as MessageCursor. */
+/** Returns an integer field, or 0 if it is absent. Throws if the message is malformed. */
 export function numberAt(message: Buffer, field: number): number {
   return fieldOf(message, integerTag(field))?.integer() ?? 0;
 }
 
-/** Throws as MessageCursor. */
+/** Returns a field as a member or cluster id. Throws if the message is malformed. */
 export function idOf(message: Buffer, field: number): EtcdId {
   return etcdIdOf(fieldOf(message, integerTag(field))?.bigInteger() ?? 0n);
 }

@@ -15,11 +15,11 @@ const writer = new MessageWriter(0);
 
 export interface KeyEntry extends Entry {
   readonly revision: Revision;
-  /** null: a deletion. */
+  /** The version's id in the store, or null for a tombstone. */
   readonly id: VersionId | null;
 }
 
-/** `base`: what `store.baseVersions` has returned. */
+/** Yields the entries in revision order. `base` is the result of `store.baseVersions`. */
 export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
   const view = store.newView();
   let [revision, sub] = [0, 0];
@@ -36,8 +36,8 @@ export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<Ke
     yield nextEntry(base[at] as VersionId);
   }
   for (const id of store.changeIds()) yield nextEntry(id);
-  // After a bump, no change has the present revision. But etcdutl reports and bumps the revision of the last entry. No client
-  // can read or watch the empty key.
+  // After a revision bump, no change has the current revision, yet etcdutl takes the revision from the last entry. So
+  // add a tombstone for the empty key, which no client can read or watch.
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
 }
 
@@ -57,7 +57,7 @@ class PutEntry implements KeyEntry {
   readonly #view: VersionView;
   readonly #sub: number;
 
-  /** `view` shows the version now, and others later. */
+  /** `view` is a shared cursor that currently points at this version. It moves on, so the fields are copied. */
   constructor(view: VersionView, sub: number) {
     this.valueBytes = keyValueBytes(view);
     this.revision = view.modRevision;

@@ -1,4 +1,4 @@
-/** The number of etcd's HashKV: a CRC-32C of the bucket "key", as a snapshot of this store has it. */
+/** Computes etcd's HashKV: the CRC-32C of the bucket "key", as it would appear in a snapshot of this store. */
 import { crc32c, crc32cInPlace } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
@@ -15,14 +15,15 @@ const FIRST_RUN_BYTES = 8 * 1024;
 const MAX_RUN_BYTES = 512 * 1024;
 
 /**
- * Hashes the changes up to a revision, which must be readable in the first step. Of those up to the compacted revision, etcd takes
- * the versions that `revision` still has. If it has no keys, etcd takes all but deletions. Throws RaftKvError if a value is damaged.
+ * Hashes the changes up to `revision`, which must be readable in the first step. As in etcd, versions up to the
+ * compacted revision count only if they are still live at `revision`; if no key is live there, all except tombstones
+ * count. Throws RaftKvError if a value is corrupt.
  */
 export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): Steps<number> {
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
-    // A compaction takes the first step while it is applied, so that step only pins the store.
+    // The first step can run while a compaction is being applied, so it only pins the store.
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
@@ -54,7 +55,7 @@ class EntryHash {
   #bytes = Buffer.allocUnsafeSlow(FIRST_RUN_BYTES);
   #used = 0;
 
-  /** Throws DamagedValue, and then adds nothing. */
+  /** Adds an entry to the hash. If this throws DamagedValue, the hash is unchanged. */
   add(entry: Entry): void {
     const length = entry.keyBytes + entry.valueBytes;
     if (this.#used + length > this.#bytes.length) {
@@ -74,7 +75,7 @@ class EntryHash {
   }
 }
 
-/** Returns a function that tells the versions that the changes up to a revision have replaced. */
+/** Returns a predicate for the versions that were overwritten or deleted at or before `revision`. */
 function* replacedUpTo(
   store: StoreReader,
   frozen: FrozenStore,

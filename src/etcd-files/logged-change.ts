@@ -12,7 +12,7 @@ export interface MemberChange {
   readonly kind: "member";
   readonly how: (typeof MEMBER_CHANGES)[number] | "promote";
   readonly id: EtcdId;
-  /** Empty in a removal. */
+  /** The member's name and URLs, which are empty for a removal. */
   readonly member: MemberAttributes;
 }
 
@@ -20,16 +20,16 @@ const NO_MEMBER: MemberAttributes = { name: "", peerUrls: [], clientUrls: [], is
 
 export type LoggedChange =
   | { readonly kind: "keys" }
-  /** Of users or roles, or one that this program does not know. */
+  /** A change of users or roles, or a request of an unknown type. */
   | { readonly kind: "write" }
   | { readonly kind: "lease"; readonly id: LeaseId; readonly isGrant: boolean }
   | { readonly kind: "compaction"; readonly revision: Revision }
   | { readonly kind: "enableAuth" }
   | { readonly kind: "alarm"; readonly type: number; readonly id: EtcdId; readonly isRaised: boolean }
   | MemberChange
-  /** Each member logs this when it starts. */
+  /** A member publishes its name and client URLs, which it does at each start. */
   | ({ readonly kind: "published"; readonly id: EtcdId } & Pick<MemberAttributes, "name" | "clientUrls">)
-  /** Of a key of the API v2. */
+  /** A write to a key of etcd's v2 API. */
   | { readonly kind: "v2" };
 
 /**
@@ -54,7 +54,7 @@ const REQUEST = {
 const ALARM_ACTION = { list: 0, raise: 1 } as const;
 const ENTRY = { normal: 0, configuration: 1 } as const;
 
-/** Returns null for an entry that changes nothing. Throws as MessageCursor. */
+/** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
 export function changeOf(entry: Buffer): LoggedChange | null {
   const type = numberAt(entry, 1);
   const data = fieldOf(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
@@ -130,7 +130,7 @@ function publication(request: Buffer): LoggedChange {
   return { kind: "published", id: idOf(request, 1), name, clientUrls };
 }
 
-/** Keys are under /1. Under /0, etcd keeps its members: until 3.5 they publish themselves there. */
+/** Classifies a v2 request. Client keys are under /1. Up to etcd 3.5, members publish their attributes under /0. */
 function v2Change(request: Buffer): LoggedChange | null {
   const [method, path] = [2, 3].map((field) => fieldOf(request, bytesTag(field))?.byteString() ?? "");
   const id = /^\/0\/members\/(\w+)\/attributes$/.exec(path ?? "")?.[1];

@@ -1,18 +1,22 @@
 /**
- * Makes "member" stand for the files of a server, which are beside it. Scripts for etcd test for that directory, and runbooks
- * delete, move or replace it.
+ * Makes operations on etcd's directory "member" apply to RaftKV's files, which lie beside it. Scripts for etcd test for
+ * that directory, and runbooks delete, move or replace it.
  *
- *   member/snap/db           the stand-in: a text with a random id. etcd ends on it, and would otherwise serve an empty store
- *   raftkv-id                the same id, written after the stand-in. Empty from the creation of the files until then
- *   raftkv-set-aside-<id>/   the files that a stand-in stood for before it was taken away
+ *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty
+ *   store
+ *   raftkv-id                the same id, written after the placeholder, and empty until then
+ *   raftkv-set-aside-<id>/   the data files whose placeholder was removed
  *
- * What a start finds:
- *   raftkv-id, and no stand-in          set the files aside: the directory is empty, or has etcd's files
- *   a stand-in of files set aside       set the present files aside, and bring those back
- *   a stand-in of other files           refuse: it is a copy, which has no data
- *   neither                             nothing: release 0.1 refuses "member", so there is none at cluster version 1
+ * Actions at startup, by what the directory contains:
+ *   raftkv-id, but no placeholder         set the data files aside, which leaves the directory empty or with etcd's
+ *   files
+ *   the placeholder of files set aside    set the current files aside, and move those back
+ *   the placeholder of unknown files      refuse: it is a copy of "member", which holds no data
+ *   neither                               nothing: release 0.1 refuses "member", so cluster version 1 has none
  *
- * raftkv-id leaves last and returns first, so the next start finishes a move that was interrupted.
+ * Example: with id 42, after "mv member old" the next start moves the data to raftkv-set-aside-42/.
+ *
+ * raftkv-id is moved out last and back first, so the next start finishes an interrupted move.
  */
 import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
@@ -34,16 +38,16 @@ const STAND_IN_TEXT = `This is no database and no backup. RaftKV has its data be
 starting here with an empty store. For a backup, or to go back to etcd, use "etcdctl snapshot save".
 If "${ETCD_FILES}" is deleted or replaced, the next start sets the data aside.
 id: `;
-/** Less than any database of etcd. */
+/** The size limit of a placeholder. Every real etcd database is larger. */
 const MAX_STAND_IN_BYTES = 1024;
 
-/** Directories with the files of a server; null: none was moved. */
+/** The directories that data files were moved to and restored from. Each is null if there was no such move. */
 export interface Moves {
   readonly setAside: string | null;
   readonly broughtBack: string | null;
 }
 
-/** Neither a stand-in counts, nor the plain file that a conversion leaves (conversion-files.ts), nor empty directories. */
+/** Resolves to whether "member" holds real etcd data, rather than a placeholder, a conversion marker or empty directories. */
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
   if (!(await hasMemberDirectory(fs, directory)) || (await placeholderId(fs, directory))) return false;
   const [snap, wal] = await Promise.all(
@@ -52,22 +56,23 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
   return [...(snap ?? []), ...(wal ?? [])].some((name) => name !== "db.tmp");
 }
 
-/** Records that new files are to get a stand-in. */
+/** Creates an empty raftkv-id, which marks new data files as needing a placeholder. */
 export async function planPlaceholderDb(fs: FileSystem, directory: string): Promise<void> {
   const path = `${directory}/${ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
 
 /**
- * Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. Files of release 0.1 get
- * none, unless the operator has made "member": that program must go on naming their format as its reason to refuse them.
+ * Writes the placeholder with `newId`, unless the files already have an id. The caller holds the server's lock. Files
+ * of release 0.1 get none unless "member" exists, so that 0.1 still reports their format, not "member", if it refuses
+ * them.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
   if (!names.includes(ID_FILE) && !names.includes(ETCD_FILES)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, shown] = [await ownId(fs, directory), await placeholderId(fs, directory)];
-  // The next start decides what became of a stand-in.
+  // These files already had a placeholder. If it is gone now, the next start handles that.
   if (own !== null) return;
   if (!shown) {
     if (!(await hasMemberDirectory(fs, directory)))
@@ -79,9 +84,9 @@ export async function writePlaceholderDb(fs: FileSystem, directory: string, newI
 }
 
 /**
- * Does to the files of the server what was done to "member". `newId` is for files without an id. `needsData`: the
- * start is meant for the data that is here, so it must not begin without. Rejects with RaftKvError
- * "failedPrecondition" for a stand-in of other files and while the server runs; "io"; "diskFull".
+ * Sets the data files aside or moves them back, to match what was done to "member". `newId` names files without an id.
+ * With `needsData`, a missing placeholder is an error rather than a reason to start empty. Rejects with RaftKvError
+ * "failedPrecondition" for a foreign placeholder or a running server, "io" or "diskFull".
  */
 export async function followPlaceholderDb(
   fs: FileSystem,
@@ -115,7 +120,7 @@ export async function followPlaceholderDb(
   throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
 }
 
-/** A server that has run with other files since has acknowledged writes and votes that the former ones lack. */
+/** Refuses to move back older files of the same member, which lack the writes and votes that it has acknowledged since. */
 async function refuseOlderCopy(fs: FileSystem, directory: string, former: string): Promise<void> {
   const [present, older] = [await readIdentities(fs, directory), await readIdentities(fs, former)];
   const isSame = older.some(({ clusterId, serverId }) =>
@@ -128,7 +133,7 @@ async function refuseOlderCopy(fs: FileSystem, directory: string, former: string
   throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
 }
 
-/** Resolves to where the files are then; null if there are none. */
+/** Moves the data files into a set-aside directory, and resolves to its path, or to null if there are no files. */
 async function setFilesAside(fs: FileSystem, directory: string, id: string): Promise<string | null> {
   const present = (await fs.listDirectory(directory)) ?? [];
   const names = [
@@ -165,7 +170,7 @@ async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<bo
   return (await fs.readFile(`${directory}/${ETCD_FILES}`).catch(() => null)) === null;
 }
 
-/** Resolves to the id of the server's files; null if they have had no stand-in. */
+/** Resolves to the id in raftkv-id, or to null if the files never had a placeholder. */
 export async function ownId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
   return (
@@ -175,7 +180,7 @@ export async function ownId(fs: FileSystem, directory: string): Promise<string |
   );
 }
 
-/** Resolves to null if there is no stand-in, and to "" for a file that is neither one nor a database. */
+/** Resolves to the placeholder's id, to null if there is no placeholder, and to "" for a small file without an id. */
 async function placeholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))
     ? await fs.openRead(`${directory}/${STAND_IN}`)

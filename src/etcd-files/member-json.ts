@@ -25,7 +25,7 @@ export function parseMember(json: string): MemberAttributes | null {
   };
 }
 
-/** Returns whether the member of an entry that adds one is a learner that gets its vote. */
+/** Returns whether the context of an AddNode entry marks it as the promotion of a learner. */
 export function isPromotion(json: string): boolean {
   return zod()
     .object({ isPromote: zod().literal(true) })

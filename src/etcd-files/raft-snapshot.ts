@@ -17,11 +17,11 @@ import type { EtcdLog } from "./wal.ts";
 import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 
 export interface RaftSnapshot {
-  /** 0: Raft has never taken one. */
+  /** The snapshot's log index, or 0 if etcd has never taken a snapshot. */
   readonly index: number;
   /** Whether each member is a learner. */
   readonly configuration: ReadonlyMap<EtcdId, boolean>;
-  /** The URLs and names in the store. */
+  /** The members' names and URLs, from the v2 store. */
   readonly members: ReadonlyMap<EtcdId, MemberAttributes>;
   readonly removed: readonly EtcdId[];
   readonly hasV2Keys: boolean;
@@ -34,7 +34,10 @@ const nodeShape = lazyShape((z) =>
   }),
 );
 
-/** `directory` is member/snap. `needsFile`: the database cannot stand in for the store. Rejects with RaftKvError. */
+/**
+ * Reads the latest snapshot from `directory` (member/snap). With `needsFile`, a missing file is an error. Rejects with
+ * RaftKvError.
+ */
 export async function readRaftSnapshot(
   fs: FileSystem,
   directory: string,

@@ -33,7 +33,7 @@ const REVISION = "revision";
 const STAMPS = "stamps";
 const STAMP_BLOCK = "stamps-";
 
-/** Yields null after each line: encoding one is a step. */
+/** Yields the bucket's entries, with a null after each section so that the caller can yield to the event loop. */
 export function* raftkvEntries(
   header: SnapshotHeader,
   state: StateParts,
@@ -54,7 +54,7 @@ export function* raftkvEntries(
   for (const block of stampBlocks) yield entryOf(STAMP_BLOCK + `${number++}`.padStart(8, "0"), block);
 }
 
-/** Throws as BoltReader. */
+/** Restores the times and authors of revisions from the bucket. Throws RaftKvError if they are corrupt. */
 function importStamps(bolt: BoltReader, stamps: Stamps): void {
   const state = bolt.get(RAFTKV_BUCKET, STAMPS);
   if (state === null) return;
@@ -85,7 +85,8 @@ export async function withRaftkvBucket(
   if (own === null) return imported;
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written)) throw bolt.damaged(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
-  // etcd can apply a write before it has saved the cluster version. A bump by etcdutl raises the revision without a change.
+  // Also check for later writes, which etcd can apply before it saves the cluster version. A revision bump by etcdutl
+  // is not a write.
   const hasChanges = store.history.firstFrom(written + 1) < store.history.end;
   if (hasChanges || auth.revision !== own.state.auth.revision) return imported;
   importStamps(bolt, store.stamps);
@@ -105,7 +106,7 @@ export async function withRaftkvBucket(
 
 /** Resolves to the state in the bucket; to null if there is none, or etcd has run on the file. Rejects as loadSnapshot. */
 export async function raftkvContent(bolt: BoltReader): Promise<SnapshotContent | null> {
-  // etcd saves the cluster version when it has a leader. "etcdutl snapshot restore" does not.
+  // A stored cluster version shows that etcd has run on the file: "etcdutl snapshot restore" does not write one.
   if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;
   async function* lines(): AsyncGenerator<Uint8Array> {
     for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {

@@ -35,19 +35,19 @@ export const META_KEYS = {
   index: "consistent_index",
   /** u64: the term of that entry. From 3.5 on. */
   term: "term",
-  /** A revision. Versions that it has compacted are still there until the finished one is the same. */
+  /** The revision of the last requested compaction. Its old versions remain until `finishedCompaction` reaches it. */
   scheduledCompaction: "scheduledCompactRev",
   finishedCompaction: "finishedCompactRev",
   /** JSON: the voters and learners. From 3.5 on. */
   configuration: "confState",
-  /** Such as "3.6.0". From 3.6 on. */
+  /** The schema version, such as "3.6.0". Written from etcd 3.6 on. */
   storageVersion: "storageVersion",
 } as const;
 
 export const AUTH_KEYS = {
   /** One byte, 0 or 1. */
   isEnabled: "authEnabled",
-  /** u64. */
+  /** u64: the auth revision. */
   revision: "authRevision",
 } as const;
 

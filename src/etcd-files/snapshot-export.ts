@@ -23,7 +23,7 @@ import { keyEntries, writeRevision } from "./key-entries.ts";
 import { RAFTKV_BUCKET, raftkvEntries } from "./raftkv-bucket.ts";
 import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
 
-/** Writing so many entries takes a few milliseconds. */
+/** The entries written between two yields to the event loop, which takes a few milliseconds. */
 const STEP_KEYS = 1024;
 
 /**
@@ -96,7 +96,7 @@ function authEntries({ isEnabled, revision }: AuthState): readonly Entry[] {
   ];
 }
 
-/** Each value is a message with the name in field 1. */
+/** Yields users or roles in name order, each as a message with the name in field 1. */
 function* namedEntries<T>(
   named: ReadonlyMap<ByteString, T>,
   fieldsOf: (item: T) => readonly Field[],
@@ -106,7 +106,7 @@ function* namedEntries<T>(
   }
 }
 
-/** With another hash than bcrypt, etcd refuses the user's logins until the password is changed. */
+/** Returns the fields of an authpb.User. If the hash is not bcrypt, etcd refuses logins until the password is changed. */
 function userFields({ passwordHash, roles }: User): readonly Field[] {
   const options = encodeMessage([[1, Number(passwordHash === null)]]);
   return [[2, passwordHash ?? ""], ...roles.map((role): Field => [3, role]), [4, options]];

@@ -38,7 +38,10 @@ export async function logFilesIn(fs: FileSystem, directory: string): Promise<rea
   return names.filter((name) => FILE_NAME.test(name)).map((name) => `${directory}/${name}`);
 }
 
-/** `appliedIndex`: that of the database. Rejects with RaftKvError "corruption", also for a torn write, and "io". */
+/**
+ * Reads the WAL. `appliedIndex` is the database's consistent index. Rejects with RaftKvError "io", or "corruption"
+ * (also for a torn write).
+ */
 export async function readLog(
   fs: FileSystem,
   paths: readonly string[],
@@ -50,7 +53,7 @@ export async function readLog(
       .split("-")
       .map((hex) => Number.parseInt(hex, 16)),
   );
-  // Files before this one have only entries that the database has, and their checksums would take seconds.
+  // Skip the checksums of earlier files: the database already has their entries, and verifying them takes seconds.
   const firstChecked = nameParts.findLastIndex(([, firstIndex = 0]) => firstIndex <= appliedIndex);
   const reader = new LogReader(appliedIndex);
   let end = { path: "", offset: 0 };
@@ -88,7 +91,7 @@ class LogReader {
   hasV2Keys = false;
   commitIndex: number;
   readonly #appliedIndex: number;
-  /** null: the file before was not checked. */
+  /** The running CRC, or null until the first verified record. */
   #checksum: number | null = null;
 
   constructor(appliedIndex: number) {
@@ -96,7 +99,7 @@ class LogReader {
     this.commitIndex = appliedIndex;
   }
 
-  /** Resolves to where the records end. */
+  /** Reads one WAL file, verifying CRCs if `checks` is set. Resolves to the offset after its last record. */
   async read(path: string, file: ReadFile, checks: boolean): Promise<number> {
     let [piece, start]: [Buffer, number] = [Buffer.alloc(0), 0];
     const load = async (offset: number, length: number): Promise<void> => {
@@ -141,7 +144,7 @@ class LogReader {
     }
   }
 
-  /** A snapshot that the member takes can be logged after a newer one from the leader. */
+  /** Keeps the snapshot with the highest index: a local snapshot can be logged after a newer one from the leader. */
   #addSnapshot(snapshot: Buffer): void {
     if (this.snapshot === null || numberAt(snapshot, 1) >= numberAt(this.snapshot, 1))
       this.snapshot = Buffer.from(snapshot);
@@ -149,7 +152,7 @@ class LogReader {
 
   #addEntry(entry: Buffer): void {
     const index = numberAt(entry, 3);
-    // A leader has replaced the entries from this one on.
+    // A repeated index means that a new leader overwrote the log from there on.
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = changeOf(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;

@@ -31,19 +31,19 @@ import {
   type TreeNode,
 } from "./tree-layout.ts";
 
-/** By name. Each function is called twice, and must return the same entries. */
+/** The entries of each bucket, by bucket name. Each function is called twice, and must return the same entries. */
 export type Buckets = Readonly<Record<ByteString, () => Entries>>;
 
 export interface FileChunk {
-  /** At most CHUNK_BYTES. The caller may keep them. */
+  /** At most CHUNK_BYTES of the file. The buffer is not reused, so the caller may keep it. */
   readonly bytes: Buffer;
-  /** How many bytes of the file come after them. */
+  /** The number of bytes in the file after this chunk. */
   readonly remainingBytes: number;
 }
 
 const CHUNK_BYTES = 256 * 1024;
 
-/** An empty list spares bbolt reading the whole file when it opens it. */
+/** The page id of the (empty) freelist. Without a freelist, bbolt would scan the whole file on opening it. */
 const FREELIST = 2;
 const FIRST_TREE_PAGE = 3;
 
@@ -56,7 +56,10 @@ export function entryOf(key: ByteString, value: Uint8Array): Entry {
   };
 }
 
-/** Yields the file, and null at the end of a step without a chunk. A step handles about `stepKeys` entries at most; see Pace. */
+/**
+ * Yields the file in chunks. Also yields null after about `stepKeys` entries, so that the caller can return to the
+ * event loop.
+ */
 export function* bboltFile(
   buckets: Buckets,
   stepKeys: number,

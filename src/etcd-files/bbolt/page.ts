@@ -46,7 +46,7 @@ export const FREELIST_PAGE = 0x10;
 /** The flag of a leaf element whose value is a bucket. */
 export const BUCKET_ELEMENT = 0x01;
 
-/** As the freelist page: there is none, and bbolt finds the free pages when it opens the file. */
+/** The freelist page id of a file without a freelist. bbolt then scans for free pages when it opens the file. */
 export const NO_FREELIST = 0xffff_ffff_ffff_ffffn;
 
 /** Returns the checksum of a meta: FNV-1a of the bytes before it. */

@@ -56,7 +56,10 @@ export function isBoltFile(file: ReadFile): boolean {
   return magic.readUInt32LE() === MAGIC || magic.readUInt32BE() === MAGIC;
 }
 
-/** Everything throws RaftKvError: "corruption" with the place of the damage, "failedPrecondition" for another format, and "io". */
+/**
+ * Reads the buckets of a bbolt file. Methods throw RaftKvError: "corruption" with the offset, "failedPrecondition" for
+ * an unsupported format, and "io".
+ */
 export class BoltReader {
   readonly path: string;
   readonly file: ReadFile;
@@ -112,7 +115,7 @@ export class BoltReader {
     if (count < length) throw this.damaged(offset + count, "the file is cut short");
   }
 
-  /** `offset` is null if the damage is not at one place. */
+  /** Returns a "corruption" error. `offset` is null if the corruption has no single location. */
   damaged(offset: number | null, what: string): RaftKvError {
     const place = offset === null ? this.path : `${this.path}: byte ${offset}`;
     return new RaftKvError("corruption", `${place}: ${what}. Use another copy, or save a new snapshot`);
@@ -140,7 +143,7 @@ export class BoltReader {
 
   #latestMeta(): Meta {
     const first = this.#readMeta(0);
-    // If one is damaged, bbolt uses the other, and can lose a transaction without a word.
+    // Both meta pages must be valid. Falling back to one, as bbolt does, can silently lose a transaction.
     const second = this.#readMeta(first.pageBytes);
     return second.transaction > first.transaction ? second : first;
   }
@@ -167,12 +170,12 @@ export class BoltReader {
     };
   }
 
-  /** Returns a set of pages, with a bit for each. */
+  /** Returns an empty bitmap with one bit per page. */
   #noPages(): Uint8Array {
     return new Uint8Array(Math.ceil(this.#meta.pages / 8));
   }
 
-  /** `from`: the place that names the page. */
+  /** Reads page `id` with its overflow pages. `from` is the file offset of the reference to it, for error messages. */
   #readNode(id: number, from: number, visited: Uint8Array): Node {
     const { pageBytes, pages } = this.#meta;
     if (id < 2 || id >= pages) throw this.damaged(from, `there is no page ${id}`);

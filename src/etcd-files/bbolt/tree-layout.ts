@@ -1,4 +1,10 @@
-/** Distributes sorted entries over the pages of a B+ tree. It reads no value, and holds one unfinished node for each level. */
+/**
+ * Distributes sorted entries over the pages of a B+ tree. It reads no value, and holds one unfinished node for each
+ * level.
+ *
+ * Example: 121 leaves get two branches, with 119 and 2 children, under one root. 120 leaves get a single branch,
+ * because a branch must not be left with one child.
+ */
 import type { Pace } from "../../engine/kv/steps.ts";
 import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 
@@ -8,7 +14,7 @@ export const PAGE_BYTES = 4096;
 /** A leaf gets further pages until at most this share of it is empty. With one page each, values of 2 KB would waste half. */
 const MAX_EMPTY_SHARE = 1 / 32;
 
-/** So many revisions fit into one page of a branch. */
+/** The fan-out of a branch: this many revision keys fit into one page. */
 const CHILDREN = 119;
 /** bbolt panics when it deletes from the only child of a branch. */
 const MIN_CHILDREN = 2;
@@ -21,7 +27,7 @@ export interface Entry {
   writeValue(target: Buffer, at: number): void;
 }
 
-/** Entries in the order of their keys. null ends a step. */
+/** Entries in key order. A null marks a point at which the work may yield to the event loop. */
 export type Entries = Iterable<Entry | null>;
 
 export interface Child {
@@ -35,7 +41,7 @@ export type TreeNode = { readonly page: number; readonly pages: number } & (
   | { readonly kind: "branch"; readonly children: readonly Child[] }
 );
 
-/** Yields nodes in the order of their pages, and null at the end of a step. */
+/** Yields nodes in page order, and null wherever the work may yield to the event loop. */
 export type Nodes<R> = Generator<TreeNode | null, R, void>;
 
 /** Gives the nodes of any number of trees consecutive pages. Children come before their parent. */
@@ -54,7 +60,7 @@ export class TreeLayout {
     return this.#nextPage;
   }
 
-  /** Returns the page of the root. */
+  /** Yields the nodes of one tree, and returns its root page id. */
   *tree(entries: Entries): Nodes<number> {
     this.#levels = [];
     let leaf: Entry[] = [];
