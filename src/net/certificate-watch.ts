@@ -1,4 +1,4 @@
-/** Tells when the certificates of a process end: in its log, its metrics and its status. */
+/** Reports the expiry of this process's certificates in its log, metrics and status. */
 import type { Logger } from "../base/observability/logger.ts";
 import { gauge, type Metric } from "../base/observability/metrics.ts";
 import type { CertificateEnd, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
@@ -30,7 +30,7 @@ export class CertificateWatch {
     this.#nowMs = nowMs;
   }
 
-  /** The file that ends first; null without TLS. */
+  /** The certificate file that expires first, or null without TLS. */
   get first(): { readonly file: string; readonly secondsLeft: number } | null {
     const [end] = this.#ends();
     return end ? { file: end.file, secondsLeft: Math.floor((end.endMs - this.#nowMs()) / 1000) } : null;
@@ -38,14 +38,14 @@ export class CertificateWatch {
 
   /** Checks now, and then regularly until the returned function is called. */
   start(): () => void {
-    // The timer would keep every simulated process in memory.
+    // Start no timer without TLS: it would keep every simulated process in memory.
     if (this.#users.every(({ tls }) => tls === null)) return () => {};
     this.check();
     const timer = setInterval(() => this.check(), CHECK_MS).unref();
     return () => clearInterval(timer);
   }
 
-  /** Warns of each file that ends within 30 days: once a day, when it has changed, and when it has expired. */
+  /** Warns about each certificate that expires within 30 days: daily, when its file changes, and when it expires. */
   check(): void {
     const nowMs = this.#nowMs();
     for (const { file, endMs } of this.#ends()) {
@@ -69,7 +69,7 @@ export class CertificateWatch {
     return samples.length === 0 ? [] : [gauge("raftkv_certificate_expiry_timestamp_seconds", help, samples)];
   }
 
-  /** Returns each file once, the earliest end first. */
+  /** Returns the expiry of each certificate file, earliest first. */
   #ends(): readonly CertificateEnd[] {
     const all = this.#users.flatMap(({ tls }) => tls?.credentials.ends ?? []);
     return all

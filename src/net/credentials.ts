@@ -5,5 +5,5 @@ export type Credentials = (address: string) => Metadata;
 
 const NOTHING: Metadata = [];
 
-/** Of a client without any rights. */
+/** The credentials of an anonymous client. */
 export const NO_CREDENTIALS: Credentials = () => NOTHING;

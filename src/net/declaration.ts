@@ -1,62 +1,68 @@
-/** What the declaration of a method says. The declarations are in methods.ts. */
+/** Types and helpers for the table of RPC methods in methods.ts. */
 import { NO_KEYS, type RequestFormat, type BySchema } from "./requests/request-format.ts";
 import type { MethodNames, RpcTypes } from "./wire/wire.ts";
 import type { Decoded } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
 
-/** auth/call-rights.ts says which callers each of these admits. */
+/** The privilege class of a method. auth/call-rights.ts defines who may call each class. */
 export type Kind = "open" | "keys" | "history" | "cluster" | "raft";
 
 /** How a frontend serves a method (frontend/etcd-routes.ts). */
 export type FrontendRoute =
-  /** Goes to the leader with ids, so that a repetition takes effect once. */
+  /** Sent to the leader with retry ids, so that a retried write takes effect only once. */
   | "write"
   | "read"
   /** Any member may answer, if there is no leader. */
   | "localRead"
-  /** One of the three above, depending on the request. */
+  /** Routed as "write", "read" or "localRead", depending on the request. */
   | "byRequest"
-  /** Waits for its turn at the leader, and keeps its place at the next one. */
+  /** Waits in a queue at the leader, and keeps its position after a leader change. */
   | "queued"
-  /** Has a handler of its own. */
+  /** The frontend has a dedicated handler for the method. */
   | "own";
 
 /** When a member checks the rights of a caller. */
 type RightsCheck =
-  /** Before the request is read. The default without keys. */
+  /** Checked before the request is read. This is the default for methods that access no keys. */
   | "atStart"
-  /** With the rights to its keys, once the member has applied every acknowledged write. The default with keys. */
+  /** Checked with the key permissions, once every acknowledged write is applied. This is the default for methods with keys. */
   | "linearizable"
-  /** The handler does it through StoreAccess, which spares a write that round trip. */
+  /** Checked by the handler through StoreAccess, which saves a write the ReadIndex round trip. */
   | "inHandler";
 
-/** What most methods leave out. No default exempts a method from rights, rates or the accounting. */
+/** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
 interface Traits {
   readonly check?: Exclude<RightsCheck, "atStart">;
-  /** No rate delays it, although it has keys: it frees a lock, or only waits. */
+  /** Exempt from rate limits although it accesses keys, because it releases a lock or only waits. */
   readonly unrated?: true;
-  /** The accounting leaves it out: a member passes it on to all others, where it would appear as a client. */
+  /** Exempt from load accounting: a member fans the call out to its peers, which would count that member as a client. */
   readonly uncounted?: true;
-  /** Nothing refers to its request after the answer, so another call may get the buffer. */
+  /** The handler keeps no reference to the request after responding, so its buffer can be reused. */
   readonly borrowsRequest?: true;
   /**
-   * Only members call it, and ports for clients do not have it. "queued" waits for its turn like a client's call. "urgent" is served at
-   * once, so that a flood of clients delays no heartbeat. "commands" is urgent, and must hold whatever another member has admitted,
-   * whose limit may be higher.
+   * Marks a peer-only method, which client ports do not serve. "queued" is scheduled like a client call. "urgent" is
+   * served at once, so that client load delays no heartbeat. "commands" is urgent and accepts larger messages, because
+   * the sending member's request limit may be higher.
    */
   readonly peer?: "queued" | "urgent" | "commands";
-  /** It waits in no queue, and is frequent or has a deadline that moves, so its caller sends no deadline. */
+  /** Callers send no grpc-timeout: the method is never queued, and is either frequent or has a deadline that moves. */
   readonly hidesTimeout?: true;
-  /** Members call it with every heartbeat, read or write, so its calls share a stream (grpc/multiplexing.ts). They have no deadline there. */
+  /**
+   * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. For peer methods used by every heartbeat, read
+   * or write.
+   */
   readonly isMultiplexed?: true;
   readonly stream?: "server" | "bidi";
-  /** It can wait without end. */
+  /** A call may block indefinitely. */
   readonly endless?: true;
-  /** It waits by design: for a lock, a process or a transfer of data. Its time would raise etcd's alert for slow requests. */
+  /**
+   * Excluded from latency metrics: the method waits for a lock, process or transfer, and would trigger etcd's
+   * slow-request alert.
+   */
   readonly untimed?: true;
   /** Any request may have a large answer (api/etcd/kv/answer-size.ts). */
   readonly largeAnswer?: true;
-  /** Its outcome is never in doubt, although its route is not "read" or "localRead". */
+  /** The method can be retried safely, although its route is not "read" or "localRead". */
   readonly isSafeToRetry?: true;
 }
 
@@ -64,19 +70,19 @@ interface Row<Request> extends Omit<Traits, "check"> {
   readonly rights: Kind;
   readonly format: RequestFormat<Request>;
   readonly check: RightsCheck;
-  /** Absent: a frontend does not serve it. Its guard leaves the rights to the handler, or to the member that gets the call. */
+  /** How a frontend routes the method; absent if it does not. Authorization is left to the handler or the receiving member. */
   readonly frontend?: FrontendRoute;
-  /** Its paths in the JSON gateway, after "/v3/". */
+  /** The method's paths in the JSON gateway, after "/v3/". */
   readonly json: readonly string[];
 }
 
 export interface Declaration<Request = unknown> extends Row<Request> {
-  /** "/package.Service/Method" */
+  /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
-  /** Without the package. */
+  /** The service name, without its package. */
   readonly service: string;
   readonly name: string;
-  /** Whether raft.proto has it. */
+  /** Whether the method belongs to RaftKV's own API (raft.proto). */
   readonly isNative: boolean;
 }
 
@@ -91,7 +97,7 @@ export function rpc<Request>(
   return { ...traits, rights, format, check, json, ...(frontend !== null && { frontend }) };
 }
 
-/** The handlers of etcd's API check the rights themselves, because clients see the order of their errors. */
+/** Declares a method of etcd's API. Its handler checks permissions itself, to report errors in the same order as etcd. */
 export const etcdRpc: typeof rpc = (rights, format, frontend, json, traits) =>
   rpc(rights, format, frontend, json, { check: "inHandler", ...traits });
 
@@ -114,10 +120,10 @@ type GeneratedRequest<Name, M> = Name extends keyof Services
     : never
   : Buffer;
 
-/** gRPC's own service is not in proto/. */
+/** Method names by service, plus gRPC's health service, which has no file in proto/. */
 type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
 
-/** Every method of the service in its .proto file needs a row. */
+/** Declares a service. The types require a row for every method in its .proto file. */
 export function service<Name extends keyof Names, Rows extends Readonly<Record<Names[Name], Row<unknown>>>>(
   fullName: Name,
   rows: Rows,

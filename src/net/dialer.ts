@@ -9,14 +9,17 @@ import type { ClientConnection } from "./grpc/client/connector.ts";
 import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
 import type { HoldEnd } from "./grpc/server/client-hold.ts";
 
-/** A URL of a machine that is gone gives way to the member's next one after this time, also if the caller has given up. */
+/**
+ * After this long without a response, a peer URL counts as failed, so the next dial tries another, even if this one is
+ * cancelled.
+ */
 const SILENT_URL_MS = 900;
 
-/** How a process connects to other processes of RaftKV, and for whom it calls. */
+/** Opens connections to other RaftKV processes, and holds the credentials for calls on them. */
 export class Dialer {
-  /** null: connections are not encrypted. */
+  /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
-  /** The URLs of a member decide whether it is called with TLS. null: all processes are called alike. */
+  /** The members' peer URLs, whose schemes decide on TLS. If null, `tls` applies to every address. */
   readonly urls: PeerUrls | null;
   readonly credentials: Credentials;
   readonly network: Network;
@@ -40,7 +43,10 @@ export class Dialer {
     return new Dialer(this.tls, this.urls, credentials, this.network, this.#wanted);
   }
 
-  /** Returns a dialer for lasting connections to one member. They reach no other member, and are replaced when they go silent. */
+  /**
+   * Returns a dialer for long-lived connections that verify the identity of `member`, and are replaced if they stop
+   * responding.
+   */
   to(member: MemberIdentity): Dialer {
     return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
   }
@@ -52,7 +58,7 @@ export class Dialer {
     return this.network.peers.at(address)?.lastIp(called) ?? null;
   }
 
-  /** Like `holdConnection`, at the IP address where the member has last answered. */
+  /** Holds an idle connection to the member's last known IP address, to detect its exit. Returns a function that closes it. */
   hold(address: string, onEnd: (end: HoldEnd) => void): () => void {
     const route = this.#routeOf(this.#choose(address));
     const peer = this.network.peers.at(address);
@@ -71,13 +77,13 @@ export class Dialer {
     return release;
   }
 
-  /** Calls `fail` in a later turn, for a call that has no address. Returns a function that prevents that. */
+  /** Calls `fail` asynchronously, for a call that has no address. Returns a function that cancels it. */
   failSoon(fail: () => void): () => void {
     const timer = this.network.clock.setTimer(0, fail);
     return () => timer.cancel();
   }
 
-  /** The calls of this client have no credentials but those that they are given. */
+  /** Creates a gRPC client. It does not attach this dialer's credentials: each call must pass its own. */
   newClient(address: string, options: GrpcClientOptions): GrpcClient {
     const { network } = this;
     const client: GrpcClient = new GrpcClient(address, options, {
@@ -129,11 +135,14 @@ export class Dialer {
     return this.urls?.choose(address) ?? { address, isTls: true, offer: null, report: () => {} };
   }
 
-  /** A process without TLS learns from the port what it lacks. */
+  /**
+   * Builds the route for a URL. Without TLS settings, an https URL is dialed in plaintext, and the peer's error
+   * explains the mismatch.
+   */
   #routeOf({ address, isTls, offer }: UrlChoice): Route {
     return { address, tls: isTls ? this.tls : null, offer };
   }
 }
 
-/** Without TLS, and without any rights. */
+/** A dialer without TLS or credentials. */
 export const PLAIN_DIALER: Dialer = new Dialer(null);

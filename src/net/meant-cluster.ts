@@ -1,4 +1,4 @@
-/** Decides which cluster a list of addresses means. A name that is stale may lead to a member of another one. */
+/** Decides which cluster a list of addresses refers to, since a stale host name may lead to a member of another cluster. */
 import { majority } from "../engine/raft/quorum.ts";
 import type { ServerStatus } from "./wire/wire.ts";
 
@@ -9,7 +9,10 @@ export function isStranger({ members }: Described, addresses: readonly string[])
   return members.length > 0 && !members.some(({ address }) => addresses.includes(address));
 }
 
-/** Returns the answers of the only cluster, or of the one that answers at most of the `asked` addresses; null if there is no such one. */
+/**
+ * Returns the answers of the only cluster, or of the one at a majority of the `asked` addresses. Returns null if there
+ * is neither.
+ */
 export function ofMajority<T extends { readonly clusterId: string }>(
   answers: readonly T[],
   asked: number,

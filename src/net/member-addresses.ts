@@ -18,7 +18,7 @@ export class Addresses {
     this.#via = new Map(via.map(({ id, address }) => [id, address]));
   }
 
-  /** Returns the address that others use. */
+  /** Returns the address at which the member is normally reached, filling in the default from config.ini. */
   advertised({ id, address }: Located): string {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
@@ -28,7 +28,7 @@ export class Addresses {
     return address === serverAddress(this.#config, id) ? "" : address;
   }
 
-  /** Returns the address that this server uses. */
+  /** Returns the address that this server dials for the member, honoring `via`. */
   reached(member: Located): string {
     return this.#via.get(member.id) ?? this.advertised(member);
   }

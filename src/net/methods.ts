@@ -47,7 +47,7 @@ export const RPC = {
     GetState: rpc("open", NO_KEYS, null, []),
     Status: rpc("open", NO_KEYS, null, [], { isSafeToRetry: true }),
     WhoAmI: rpc("open", NO_KEYS, null, []),
-    // A new member calls it before it can prove anything.
+    // CheckPeer is open to all, because a joining member calls it before it has credentials.
     CheckPeer: rpc("open", NO_KEYS, null, [], { peer: "queued" }),
     Get: rpc("keys", GET_ARG, null, [], { check: "inHandler" }),
     Put: rpc("keys", PUT_ONE, null, [], { check: "inHandler" }),
@@ -204,7 +204,7 @@ export const RPC = {
   }),
 } as const satisfies Record<ServiceName, object> & Record<string, object>;
 
-/** By path. */
+/** The declarations of all methods, by gRPC path. */
 export const METHODS: ReadonlyMap<string, Declaration> = new Map(
   Object.values(RPC)
     .flatMap((methods) => Object.values<Declaration>(methods))

@@ -21,15 +21,15 @@ import { RpcClient } from "./rpc-client.ts";
 import { chunkReplyFromWire, chunkToWire } from "./wire/snapshot-codec.ts";
 import type { ServerStatus, WireFetchValuesReply, WireHashStateReply } from "./wire/wire.ts";
 
-/** The silence after which the leader sends entries again. Enough to store a full batch on a busy machine. */
+/** How long a follower may show no progress before entries are resent. Enough to store a full batch on a busy machine. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
 /** One entry can be far larger than a batch, so the follower gets more time to store it, as on a disk of 2 MiB/s. */
 const ENTRY_BYTES_PER_MS = 2048;
-/** Copies of damaged values get the time that they take at half a Mbit/s. */
+/** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
 const COPY_BYTES_PER_MS = 64;
-/** A leader confirms that it leads within a round trip, or loses leadership soon. */
+/** This can be short: a leader either confirms its leadership within a round trip, or soon loses it. */
 const READ_INDEX_TIMEOUT_MS = 500;
-/** The silence after which a chunk counts as lost. */
+/** How long the receiver may show no progress before a snapshot chunk counts as lost. */
 const CHUNK_TIMEOUT_MS = 5000;
 /** The receiver checks and installs the whole snapshot before it answers the last chunk. */
 const LAST_CHUNK_TIMEOUT_MS = 60_000;
@@ -43,18 +43,21 @@ interface Peer {
   readonly urgent: RpcClient<"KeyValueStore">;
   readonly entries: RpcClient<"KeyValueStore">;
   readonly chunks: RpcClient<"KeyValueStore">;
-  /** When it last read a part of a large request, on the clock of `performance.now()`; null: never. */
+  /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   progressedAtMs: number | null;
 }
 
-/** Learns what passes between this server and the others. */
+/** Receives traffic counts and slow-link reports for each peer. */
 export interface LinkObserver {
   trafficOf(id: MemberId): Traffic;
   /** Called again and again while large requests to the server are slow. */
   slow(id: MemberId, bytesPerSecond: number): void;
 }
 
-/** Sends the requests of a node to the other servers over gRPC. The deadlines of entries and chunks measure silence (R12). */
+/**
+ * Sends Raft messages to peers over gRPC. The timeouts of entries and snapshot chunks restart whenever the peer makes
+ * progress.
+ */
 export class PeerTransport implements Transport {
   readonly #clusterId: string;
   readonly #addressOf: (member: Member) => string;
@@ -210,7 +213,7 @@ export class PeerTransport implements Transport {
     for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
   }
 
-  /** Followers stay connected to each other, too, so that an election needs no lookup and no handshake (N4). */
+  /** Keeps connections to all peers open, even between followers, so that an election needs no DNS lookup or handshake. */
   #stayConnected(): void {
     const { clock } = this.#dialer.network;
     this.#timer?.cancel();
@@ -240,14 +243,17 @@ export class PeerTransport implements Transport {
     return peer;
   }
 
-  /** A connection keeps its first proof of the secret. One from the moment in which the peer opened its port is never accepted. */
+  /**
+   * Replaces the connections to get a fresh proof of the cluster secret. A connection keeps its first proof, which the
+   * peer rejects forever if it was made just before the peer began to listen.
+   */
   #reconnect(id: MemberId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
     this.#peers.set(id, this.#connect(id, peer.urgent.address));
   }
 
-  /** Calls in flight still end, at their deadlines at the latest. */
+  /** Closes a peer's connections gracefully: calls in flight still complete or time out. */
   #disconnect(id: MemberId, { urgent, entries, chunks }: Peer): void {
     this.#peers.delete(id);
     for (const connection of [urgent, entries, chunks]) connection.close();

@@ -1,9 +1,10 @@
 /**
- * Chooses the URL at which a member with etcd's flags is called. Callers name a member by its address, that of its first URL.
+ * Chooses which of a member's peer URLs to dial, in clusters started with etcd's flags. Callers identify a member by
+ * the address of its first URL.
  *
- * The URLs of a member change before it is restarted with them. So it is called where it last answered, until that fails. Then
- * its URLs are tried in turn, and the former one is forgotten as soon as one of them answers. A member that is restarted first
- * reports its new URL, which is then treated like a former one.
+ * MemberUpdate changes a member's URLs before it restarts with them. So it is dialed where it last answered, until that
+ * fails. Then its URLs are tried in turn, and the old one is forgotten once one of them answers. A member that restarts
+ * before the update reports its new URL, which is then tried like an old one.
  */
 import { formatAddress, formatUrl, type ServerUrl } from "../base/config/peers.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
@@ -16,19 +17,19 @@ export interface PeerWithUrls {
 
 /** Where the next connection to a member goes. */
 export interface UrlChoice {
-  /** "host:port". */
+  /** The "host:port" to dial. */
   readonly address: string;
   readonly isTls: boolean;
   readonly offer: ByteStream | null;
-  /** Takes whether the member itself has answered there. */
+  /** Reports whether the expected member answered at this URL. After a failure, the next URL is chosen. */
   readonly report: (hasAnswered: boolean) => void;
 }
 
-/** Of one member: enough for all connections that another one needs at once. */
+/** The reverse connections that a member offers to each peer: as many as that peer needs at once. */
 export const MAX_OFFERS = 8;
 
 interface Route {
-  /** For the next connection. */
+  /** The URL for the next connection attempt. */
   next: ServerUrl;
   /** Where the member has last answered, or has reported to be; null: nowhere. */
   answered: ServerUrl | null;
@@ -42,9 +43,12 @@ export class PeerUrls {
   readonly #initial: readonly ServerUrl[];
   readonly #isOwnTls: boolean;
   readonly #hasCertificate: boolean;
-  /** By the id of the member. */
+  /** The state of URL selection, by member id. */
   readonly #routes = new Map<number, Route>();
-  /** Connections that members with https have offered (server/mixed-schemes.ts), by their ids, oldest first. */
+  /**
+   * Reverse connections opened by https members that this one cannot dial (server/mixed-schemes.ts), by member id,
+   * oldest first.
+   */
   readonly #offers = new Map<number, Set<ByteStream>>();
 
   /** `initial` are the URLs of the command line. `hasCertificate`: this process can connect with TLS. */
@@ -87,12 +91,15 @@ export class PeerUrls {
     return { address: formatAddress(url), isTls: url.isTls, offer, report };
   }
 
-  /** Notes that a port has refused a connection. One with TLS does that in a plain answer, so only a call can tell. */
+  /**
+   * Moves on from a plaintext URL that was rejected. A TLS port accepts the connection and rejects its calls, so
+   * dialing cannot tell.
+   */
   refused(address: string): void {
     this.#leave(address, ({ isTls }) => !isTls);
   }
 
-  /** Notes that a member runs at a URL that is not listed. As in `#find`, a member with only https is not called without. */
+  /** Records an unlisted URL at which a member says it runs. Ignores a plaintext URL if all listed ones are https. */
   reported(id: number, url: ServerUrl): void {
     const member = this.members().find((each) => each.id === id);
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
@@ -112,7 +119,7 @@ export class PeerUrls {
     for (const surplus of [...offers].slice(0, -2 * MAX_OFFERS)) drop(surplus);
   }
 
-  /** Takes the newest, because older ones may be from a machine that has crashed. */
+  /** Takes the newest reverse connection, because older ones may be from a machine that has since crashed. */
   #takeOffer(id: number): ByteStream | null {
     const offers = this.#offers.get(id) ?? new Set();
     const newest = [...offers].at(-1) ?? null;
@@ -135,7 +142,8 @@ export class PeerUrls {
     if (member === undefined || first === undefined) return null;
     const route = this.#routes.get(member.id) ?? { next: first, answered: null };
     this.#routes.set(member.id, route);
-    // Earlier releases let a whole cluster change to https without new URLs. The reverse would give up encryption.
+    // Also try each URL with TLS: earlier releases let a cluster switch to https without updating its URLs. Never try
+    // the reverse.
     const encrypted = this.#hasCertificate ? member.urls.map((url) => ({ ...url, isTls: true })) : [];
     const current = [...member.urls, ...encrypted];
     const isTaken = (url: ServerUrl): boolean =>

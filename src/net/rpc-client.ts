@@ -31,7 +31,7 @@ export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] 
   return services[service][method] as Rpc<never, unknown> as Rpc<RequestOf<S, M>, ResponseOf<S, M>>;
 }
 
-/** Returns the error of a call that has ended with a status. `isUnprocessed`: see CallEnd. */
+/** Converts a failed call's status to a RaftKvError. `isUnprocessed` means that the server certainly did not process the call. */
 export function errorOfStatus(address: string, cause: GrpcError, isUnprocessed: boolean): RaftKvError {
   const code = isUnprocessed ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
   return new RaftKvError(code, `${address}: ${cause.message}`, { cause });
@@ -39,15 +39,18 @@ export function errorOfStatus(address: string, cause: GrpcError, isUnprocessed: 
 
 /** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
 export class RpcClient<S extends ServiceName> {
-  /** "host:port". */
+  /** The server's address as "host:port". */
   readonly address: string;
   readonly dialer: Dialer;
   readonly #service: S;
-  /** For calls of other services. */
+  /** The underlying client, so that other services can share its connection. */
   readonly grpc: GrpcClient;
   readonly #traffic: Traffic;
 
-  /** The credentials of `dialer` are for all calls. Without any, a call has only those that it is given. `pace`: see GrpcClientOptions. */
+  /**
+   * The credentials of `dialer` are attached to every call. `settings.pace` enables pacing of large requests
+   * (grpc/http2/pacer.ts).
+   */
   constructor(
     service: S,
     address: string,
@@ -63,7 +66,7 @@ export class RpcClient<S extends ServiceName> {
       // The answer to a range may have any size.
       maxMessageBytes: Infinity,
       ...settings,
-      // A proof of the secret is for the port that gets it.
+      // Credentials are computed per connection, because a proof of the cluster secret is bound to the dialed address.
       metadata: dialer.credentials,
     });
   }
@@ -87,8 +90,8 @@ export class RpcClient<S extends ServiceName> {
   }
 
   /**
-   * Makes one call without a promise: `done` gets the response, or the error that `call` would reject with. `credentials`: see
-   * `credentialsOf`.
+   * Makes one call with a callback: `done` gets the response, or the error that `call` would reject with. `credentials`
+   * identify the client whose call is forwarded.
    */
   send<M extends keyof ServiceRpcs[S] & string>(
     method: M,
@@ -111,7 +114,7 @@ export class RpcClient<S extends ServiceName> {
     callUnary(this.grpc, path, message, options, answered, began);
   }
 
-  /** Calls in flight still end. */
+  /** Closes the client gracefully: calls in flight still complete. */
   close(): void {
     this.grpc.close();
   }

@@ -14,7 +14,7 @@ export const systemClock: Clock = {
   },
   defer(action) {
     setImmediate(action);
-    // What the action and its promises have sent would otherwise wait until all sockets have been read again.
+    // Flush right after the action, or what it sends would wait until all sockets have been read again.
     flushAfterImmediates();
   },
 };

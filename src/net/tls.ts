@@ -15,7 +15,10 @@ export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" |
   readonly onProblem: (problem: string) => void;
 }
 
-/** `onFailure` is called when a connection fails because of TLS. Throws RaftKvError "failedPrecondition" if the files cannot be used. */
+/**
+ * Loads the TLS settings for dialing. `onFailure` reports TLS errors. Throws RaftKvError "failedPrecondition" for
+ * unusable files.
+ */
 export function clientTls(
   { files, protocol, onProblem, allowsWeak, ...options }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
   onFailure: (address: string, problem: string) => void = () => {},
@@ -23,7 +26,7 @@ export function clientTls(
   return { ...options, credentials: new TlsCredentials(files, onProblem, protocol, allowsWeak), onFailure };
 }
 
-/** `needsClientCertificate`: serve only clients with a certificate of a trusted CA. Throws as `clientTls`. */
+/** Loads the TLS settings for listening. Throws RaftKvError "failedPrecondition" for unusable files. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
   const { files, protocol, onProblem, allowsWeak, ...others } = options;
   // A resumed session would keep the client's certificates of its first handshake, also if they have expired or were renewed since.
@@ -35,7 +38,7 @@ export function serverTls(options: TlsOptions, needsClientCertificate: boolean):
   };
 }
 
-/** A port, and further ones that serve the same. null: without TLS. */
+/** The TLS settings of a port, and of further ports with the same services. Null means plaintext. */
 export interface TlsPorts {
   readonly tls: ServerTls | null;
   readonly further?: readonly { readonly tls: ServerTls | null }[];

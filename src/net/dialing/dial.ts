@@ -1,6 +1,9 @@
 /**
- * One attempt to connect to "host:port". The addresses of the host are tried in turn, each without waiting long for those before it,
- * and the first that leads to the right process wins. Addresses that a lookup finds meanwhile take part.
+ * One attempt to connect to "host:port", in the style of Happy Eyeballs. The host's addresses are dialed with staggered
+ * starts, and the first that reaches the expected member wins. Addresses that DNS returns meanwhile join the race.
+ *
+ * Example: 10.0.0.1 is dialed at 0 ms and does not respond, so 10.0.0.2 is dialed at 150 ms. Another member answers
+ * there, so 10.0.0.3 is dialed at once. The expected member answers, and the other two connections are closed.
  */
 import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
@@ -10,22 +13,22 @@ import { greet } from "./greeting.ts";
 import type { Network, Route } from "./network.ts";
 import type { Dialed, DialFailure, Greeted, MemberIdentity } from "./outcome.ts";
 
-/** As in RFC 8305, but short enough for two dead addresses within the timeout of a probe. */
+/** The connection attempt delay of RFC 8305, shortened so that a probe can get past two dead addresses before it times out. */
 const NEXT_ADDRESS_MS = 150;
 const UNNEEDED = "the connection is not needed any more";
 
 export interface DialPlan {
   readonly route: Route;
   readonly settings: ConnectionSettings;
-  /** For each address. */
+  /** The connect timeout for each address. */
   readonly timeoutMs: number;
-  /** null: any process is the right one. */
+  /** The member that must answer, or null to accept any process. */
   readonly wanted: MemberIdentity | null;
-  /** Returns the addresses to try, the best first, given those of the host. */
+  /** Returns the IP addresses to try, best first, given the host's resolved addresses. */
   readonly candidates: (resolved: readonly string[]) => readonly string[];
-  /** Called for each wrong member. */
+  /** Called when an address turns out to belong to a different member. */
   readonly onFound: (member: MemberIdentity, ip: string) => void;
-  /** Called for each address that fails in TLS, as that of another member does. */
+  /** Called when TLS fails at an address, which may mean that the address now belongs to another member. */
   readonly onStrangeCertificate: (ip: string) => void;
   /** Called once, in a later turn, unless the attempt is cancelled. */
   readonly done: (outcome: Dialed | DialFailure) => void;
@@ -36,7 +39,7 @@ export class Dial {
   readonly #plan: DialPlan;
   readonly #host: string;
   readonly #beganAtMs: number;
-  /** By IP address. The outcome is null while the connection is being made. */
+  /** The outcome for each IP address dialed, or null while it is still connecting. */
   readonly #tried = new Map<string, Dialed | DialFailure | null>();
   readonly #connections: ClientConnection[] = [];
   #leaveLookup: (() => void) | null = null;
@@ -72,7 +75,7 @@ export class Dial {
   #advance(): void {
     const { resolver, clock } = this.#network;
     const patienceMs = this.#hasOneAddress ? 0 : resolver.patienceMs(this.#host);
-    // Without a greeting, nothing would show that an old address has gone to another process.
+    // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
     const resolved = this.#plan.wanted === null && patienceMs > 0 ? [] : resolver.known(this.#host);
     const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidates(resolved);
     const next = candidates.find((ip) => !this.#tried.has(ip));
@@ -89,7 +92,10 @@ export class Dial {
     }
   }
 
-  /** Without any address, an attempt ends when the lookup has a problem to report. That of an earlier lookup may be over. */
+  /**
+   * Returns whether to keep waiting for DNS. With no known address, waits until a lookup fails, but at least
+   * NEXT_ADDRESS_MS, because the recorded failure may be stale.
+   */
   #awaitsLookup(patienceMs: number): boolean {
     if (patienceMs < Infinity) return patienceMs > 0;
     const { resolver, clock } = this.#network;
@@ -135,7 +141,10 @@ export class Dial {
     this.#advance();
   }
 
-  /** A process without files must get the calls of its cluster, or it could found another one (P19). */
+  /**
+   * Returns a connection to a process that reported no identity. A member without data must still get its cluster's
+   * calls, or it could bootstrap a second cluster.
+   */
   #unverified(): Dialed | undefined {
     return this.#tried
       .values()
@@ -143,7 +152,7 @@ export class Dial {
       .find(({ connection }) => connection.canOpen);
   }
 
-  /** The cause is that of the best address. */
+  /** Combines the failures of all addresses. The cause is taken from the first address tried. */
   #failure(): DialFailure {
     const failures = Array.from(this.#tried, ([ip, outcome]): DialFailure => {
       const failure: DialFailure =

@@ -1,4 +1,7 @@
-/** Asks the process at a new connection who it is, before any other call is made (N2). All releases answer Status. */
+/**
+ * Verifies the identity of the member behind a new connection before any other call (rule N2). Uses Status, which all
+ * releases serve.
+ */
 import { defined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";

@@ -18,7 +18,7 @@ export async function fetchFrom(
     const response = await fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
       ...(body !== undefined && { method: "POST", body }),
       tls,
-      // The gRPC calls to the same port ignore HTTP_PROXY, too.
+      // Ignore HTTP_PROXY, as gRPC calls to the same port do.
       proxy: false,
       redirect: "error",
       signal: AbortSignal.timeout(TIMEOUT_MS),

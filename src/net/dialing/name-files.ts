@@ -6,7 +6,7 @@ import { hostname } from "node:os";
 export interface NameFiles {
   /** The lines of `hosts`, with names in lower case. */
   readonly hosts: readonly { readonly address: string; readonly names: readonly string[] }[];
-  /** At least one. */
+  /** The name servers from resolv.conf. Never empty. */
   readonly servers: readonly string[];
   readonly search: readonly string[];
   /** A name with fewer dots is tried in the search domains first. */
@@ -58,7 +58,7 @@ function linesOf(path: string): readonly string[][] {
       .split("\n")
       .map((line) => wordsOf(line.replace(/[#;].*/, "")));
   } catch {
-    // The C library also takes an unreadable file for an empty one.
+    // Treat an unreadable file as empty, as libc does.
     return [];
   }
 }

@@ -9,13 +9,13 @@ import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";
 
-/** One way to a process. */
+/** The address and transport by which to reach a process. */
 export interface Route {
   /** "host:port". The certificate of the process must be for this host. */
   readonly address: string;
-  /** null: without TLS. */
+  /** The client TLS settings, or null for plaintext. */
   readonly tls: ClientTls | null;
-  /** A connection that the process has offered, which is used instead of a new one. */
+  /** A reverse connection that the peer opened for us to call it on. If set, it is used instead of dialing. */
   readonly offer: ByteStream | null;
 }
 
@@ -30,7 +30,7 @@ export interface Network {
     timeoutMs: number,
     done: ConnectDone,
   ): ClientConnection;
-  /** See `holdConnection`. */
+  /** Holds an idle connection to detect the peer's exit (`holdConnection`). Returns a function that closes it. */
   hold(route: Route, ip: string, onEnd: (end: HoldEnd) => void): () => void;
   newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
 }

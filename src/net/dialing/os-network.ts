@@ -1,4 +1,4 @@
-/** The sockets and names of this machine. */
+/** Implements Network with the operating system's sockets and name resolution. */
 import { isIP, type LookupFunction } from "node:net";
 import { ClientCall } from "../grpc/client/client-call.ts";
 import { openPlain, openTls } from "../grpc/client/client-socket.ts";

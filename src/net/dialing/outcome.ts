@@ -10,20 +10,23 @@ export interface MemberIdentity {
 export interface DialFailure {
   readonly cause: ConnectFailure["cause"] | "noAddress" | "wrongMember";
   readonly detail: string;
-  /** The wrong member. */
+  /** The member that answered instead of the expected one. */
   readonly found?: MemberIdentity;
 }
 
 export interface Greeted {
-  /** null: the process has not said that it is the member. It may have no files yet. Releases before 0.4 have the id "". */
+  /**
+   * The peer's process id ("" before release 0.4). Null if it did not confirm its identity, for example because it has
+   * no data yet.
+   */
   readonly processId: string | null;
 }
 
 export interface Dialed extends Greeted {
   readonly connection: ClientConnection;
-  /** null for an offered connection. */
+  /** The IP address that was dialed, or null for a reverse connection that the peer opened. */
   readonly ip: string | null;
   readonly beganAtMs: number;
-  /** Of the greeting. The handshake before it may have waited for a lost packet, or a paused process. */
+  /** The round-trip time of the identity check. The handshake is excluded, since a lost packet or a pause may have delayed it. */
   readonly roundTripMs: number;
 }

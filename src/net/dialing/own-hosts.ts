@@ -10,7 +10,7 @@ import type { Network } from "./network.ts";
 const STALE_MS = 30_000;
 const RETRY_MS = 500;
 
-/** Calls `listen` with addresses in place of names, again while a name does not lead to this machine. Rejects with RaftKvError "io". */
+/** Resolves the host name and calls `listen`, retrying until the name points to this machine. Rejects with RaftKvError "io". */
 export async function listenByName(
   { resolver, clock }: Pick<Network, "resolver" | "clock">,
   hosts: readonly string[],
@@ -42,7 +42,7 @@ export function isOfThisMachine(ip: string): boolean {
   try {
     return Object.values(networkInterfaces()).some((each) => each?.some(({ address }) => address === ip));
   } catch {
-    // A sandbox may forbid the question, as systemd's RestrictAddressFamilies does.
+    // A sandbox may forbid listing interfaces, as systemd's RestrictAddressFamilies does.
     return false;
   }
 }

@@ -1,43 +1,47 @@
 /**
- * What a process knows about the member at one address: where it has answered, why it does not, and which connections to it work (N3).
+ * Tracks the connections to one member: its last working IP address, its last failure, and which connections are alive
+ * (rule N3).
  *
- * A firewall that has forgotten a connection and a machine that has lost power close nothing. So silence is examined:
+ * A firewall that drops its state, or a machine that loses power, sends no FIN or RST. So silent connections are
+ * probed:
  *
  *   1. A connection gets a PING when a call is unanswered, and when it has been idle.
- *   2. If that is unanswered, too, all connections to the member get one, and a new connection is made.
- *   3. If the member answers there, the connections that are still silent are closed, and their calls can be repeated.
+ *   2. If the PING is unanswered too, all connections to the member get one, and a new connection is dialed.
+ *   3. If the member answers there, the connections that are still silent are closed, and their calls can be retried.
  *
- * A member that is slow or paused answers no new connection either, and keeps its old ones.
+ * Example: a PING sent at 0 ms is unanswered at the check at 250 ms, so a new connection is dialed. If that works at
+ * once, the check at 500 ms closes the old one. A paused member answers no new connection either, so its old ones stay
+ * open.
  */
 import { untilPollMs, type Clock } from "../../base/clock.ts";
 import type { Dialed, DialFailure, MemberIdentity } from "./outcome.ts";
 
 const CHECK_MS = 250;
-/** A PING may take twice as long as the greeting, within these limits. */
+/** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
 const MIN_PATIENCE_MS = 120;
 const MAX_PATIENCE_MS = 1000;
-/** TCP repeats a lost packet after 200 ms. */
+/** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
 const MIN_DEAD_MS = 350;
 const IDLE_MS = 2000;
-/** A process that has not said who it is may become another member, or the name may move on. */
+/** How soon a connection without a verified identity is redialed: the process may become another member, or DNS may change. */
 const UNVERIFIED_MS = 400;
 
 interface Watched extends Dialed {
   readonly madeAtMs: number;
   /** Makes the client connect again, if it still uses this connection. */
   readonly replace: () => void;
-  /** Of the last PING. It counts as answered when anything has arrived since. */
+  /** When the last PING was sent. Any bytes received later count as its answer. */
   pingedAtMs: number;
 }
 
 export class Peer {
   /** Why the last attempt to connect has failed; null: the member has answered since. */
   failure: DialFailure | null = null;
-  /** The newest connection on which the member has said who it is. */
+  /** The newest connection on which the member confirmed its identity. */
   verified: Dialed | null = null;
-  /** Where the member was seen although its name does not lead there. */
+  /** An IP address at which the member was seen, although its host name does not resolve to it. */
   suggestedIp: string | null = null;
-  /** Where the name of a member has led to another certificate, since this member last answered. It may be there. */
+  /** IP addresses that failed TLS for any member since this one last answered. This member may have moved to one of them. */
   readonly strayIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
   readonly onDead: Set<() => void> = new Set();
@@ -66,7 +70,10 @@ export class Peer {
     return this.verified?.connection.address === address ? this.verified.ip : null;
   }
 
-  /** Returns the IP addresses to try, the best first. `willGreet`: a wrong guess does no harm. */
+  /**
+   * Returns the IP addresses to try, best first. Guesses are included only with `willGreet`, since an identity check
+   * makes them safe.
+   */
   candidates(address: string, resolved: readonly string[], willGreet: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
@@ -167,13 +174,13 @@ export class Peers {
     return peer;
   }
 
-  /** Notes an IP address that is tried when those of the member's name fail. */
+  /** Records a fallback IP address, which is tried when the member's resolved addresses fail. */
   suggest(member: MemberIdentity, ip: string): void {
     const peer = this.#byIdentity.get(keyOf(member));
     if (peer !== undefined) peer.suggestedIp = ip;
   }
 
-  /** As `suggest`, for an address that may be that of any member which is missing. */
+  /** Records a fallback IP address for every unreachable member, when its owner is unknown. */
   suggestToAll(ip: string): void {
     for (const peer of this.#byAddress.values())
       if (!peer.isReachable && peer.strayIps.size < this.#byAddress.size) peer.strayIps.add(ip);

@@ -1,4 +1,4 @@
-/** Finds out whether a process listens on a port, without a word of any protocol. */
+/** Checks whether a process listens on a port, by connecting without sending any data. */
 import type { Socket } from "bun";
 import { pinnedAddress, splitAddress } from "../grpc/client/client-socket.ts";
 import { connectError } from "../grpc/socket-problem.ts";
@@ -7,7 +7,7 @@ import { OS_NETWORK } from "./os-network.ts";
 /** "refused": the machine says that nothing listens. "unknown": it does not answer. */
 export type PortState = "open" | "refused" | "unknown";
 
-/** Shorter than the 3 s after which ARP gives up. */
+/** The probe timeout. It is shorter than ARP's 3 s, because an ARP failure looks like a refused connection. */
 const PROBE_MS = 1000;
 
 export async function probePort(address: string): Promise<PortState> {
@@ -17,12 +17,12 @@ export async function probePort(address: string): Promise<PortState> {
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
       const first = await knock(ip, port);
-      // The end of an ARP search looks like a refusal. The next attempt begins a new search.
+      // Confirm a refusal with a second attempt: an ARP lookup that has just timed out also looks like one.
       return first === "refused" ? knock(ip, port) : first;
     }),
   );
   if (states.includes("open")) return "open";
-  // A name may also have an address of a family that this machine lacks.
+  // "noRoute" is ignored, because a name may also resolve to an address family that this machine lacks.
   return states.includes("refused") && !states.includes("unknown") ? "refused" : "unknown";
 }
 

@@ -1,6 +1,6 @@
 /**
- * Knows the addresses of host names for a whole process (N1). Each name has at most one lookup in flight. Its last answer stays while
- * lookups fail, also if they say that the name does not exist: name servers do that while they start, and while a pod is not ready.
+ * The process-wide DNS cache (rule N1). Each name has at most one lookup in flight. The last answer is kept while
+ * lookups fail, even with NXDOMAIN, which name servers return while they start and while a pod is not ready.
  */
 import type { Clock } from "../../base/clock.ts";
 
@@ -10,11 +10,14 @@ export type LookupResult = readonly string[] | string;
 export interface NameSource {
   /** Returns whether a host needs no lookup. */
   isAddress(host: string): boolean;
-  /** Never rejects, and has its own deadline. */
+  /** Resolves a host name. Never rejects, and enforces its own deadline. */
   lookUp(name: string): Promise<LookupResult>;
 }
 
-/** How long a result counts. Only a new connection causes a lookup, so TTLs would save little, and delay a move. */
+/**
+ * How long a lookup result is cached. TTLs are ignored: only new connections cause lookups, and a TTL would delay
+ * address changes.
+ */
 const FRESH_MS = 500;
 /** How long a lookup may take before the last answer is used instead. */
 const GRACE_MS = 200;
@@ -23,7 +26,7 @@ const SLOW_MS = 2000;
 
 interface Name {
   addresses: readonly string[];
-  /** Why the last lookup has failed; null: it has not. */
+  /** The error of the last lookup, or null if it succeeded. */
   problem: string | null;
   endedAtMs: number;
   lookup: { readonly beganAtMs: number; readonly waiters: Set<() => void> } | null;
@@ -55,7 +58,7 @@ export class Resolver {
     return problem ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
   }
 
-  /** Uses an address from an earlier process until a lookup succeeds. */
+  /** Seeds the cache with an address saved before a restart, to be used until a lookup succeeds. */
   remember(host: string, address: string): void {
     if (this.known(host).length === 0) this.#nameOf(host).addresses = [address];
   }
@@ -92,7 +95,7 @@ export class Resolver {
     });
   }
 
-  /** Like `resolve`, but never gives an old answer. For decisions that the wrong machine could make unsafe. */
+  /** Resolves a host without falling back to a stale answer, for decisions that are unsafe if they reach the wrong machine. */
   async resolveAfresh(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
     return this.problemOf(host) === null ? this.known(host) : [];

@@ -11,9 +11,9 @@ import type { LookupResult, NameSource } from "./resolver.ts";
 const DEADLINE_MS = 10_000;
 /** The next name server is asked after this time, while the earlier ones may still answer. */
 const NEXT_SERVER_MS = 150;
-/** After the last server, the first is asked again. */
+/** The delay after querying the last name server before starting over with the first. */
 const NEXT_ROUND_MS = 1000;
-/** How long addresses of one family wait for the other. Some servers and firewalls drop all queries for IPv6. */
+/** How long to wait for AAAA records once A records have arrived. Some servers and firewalls drop all AAAA queries. */
 const OTHER_FAMILY_MS = 50;
 
 const NO_SUCH_NAME = "the name does not exist";
@@ -26,7 +26,7 @@ export class SystemNames implements NameSource {
     this.#readFiles = readFiles;
   }
 
-  /** "localhost" always means 127.0.0.1: see `pinnedAddress`. */
+  /** Returns whether `host` needs no lookup. "localhost" always means 127.0.0.1 (`pinnedAddress`). */
   isAddress(host: string): boolean {
     return host === "localhost" || isIP(host) !== 0 || isSocketPath(host);
   }
@@ -36,7 +36,7 @@ export class SystemNames implements NameSource {
     const files = this.#readFiles();
     const listed = files.hosts.filter(({ names }) => names.includes(plainName(name)));
     if (listed.length > 0) return listed.map(({ address }) => address);
-    // Short forms of an address, such as "127.1".
+    // The URL parser expands short forms of an IP address, such as "127.1".
     const normalised = URL.parse(`http://${name}`)?.hostname ?? name;
     if (isIP(normalised) !== 0) return [normalised];
     if (/(?:^|\.)localhost$/.test(plainName(name))) return ["127.0.0.1"];
@@ -65,7 +65,10 @@ export class SystemNames implements NameSource {
   }
 }
 
-/** Resolves to the first answer with records. A server's word that there are none counts when those before it have had their time. */
+/**
+ * Queries the name servers with staggered starts, and resolves to the first answer with records. A negative answer
+ * counts only after all earlier servers have failed, or after half the deadline.
+ */
 async function askServers(
   { servers }: NameFiles,
   ask: (client: DnsClient) => Promise<readonly string[]>,
@@ -149,12 +152,12 @@ async function askGetent(name: string): Promise<readonly string[] | null> {
     const addresses = (await stdout.text()).match(/^\S+/gm);
     return addresses && [...new Set(addresses)];
   } catch {
-    // The program is missing.
+    // getent is not installed.
     return null;
   }
 }
 
-/** There the system's lookup blocks no thread, and the files in /etc do not tell the name servers. */
+/** Uses the system resolver on macOS, where it blocks no thread and /etc does not list the name servers. */
 function askMacOs(name: string): Promise<LookupResult> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),

@@ -24,9 +24,9 @@ class MemorySocket extends EventEmitter implements ByteStream {
     this.#other = other;
   }
 
-  /** The windows of HTTP/2 limit how much is on its way. */
+  /** Always accepts the bytes: HTTP/2 flow control already bounds the data in flight. */
   write(bytes: Uint8Array): boolean {
-    // The writer uses its buffer again.
+    // Copy the bytes, because the caller reuses its buffer.
     this.#tell("data", Buffer.from(bytes));
     return true;
   }

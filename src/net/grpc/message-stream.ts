@@ -9,7 +9,7 @@ export interface StreamingCall {
   /** Whether everything that was sent has left the call's queue. */
   readonly isDrained: boolean;
   send(message: Content): void;
-  /** Counts bytes that are kept for the call; negative when they are not kept any more. */
+  /** Charges `bytes` to the call's memory account, or releases them if negative. */
   hold(bytes: number): void;
   /** Lets the peer send more. */
   allowMore(): void;
@@ -22,14 +22,14 @@ export interface StreamingCall {
 export abstract class MessageStream implements AsyncIterable<Buffer> {
   abstract readonly call: StreamingCall;
   #messages: Buffer[] = [];
-  /** How the call has ended, or the peer's messages; null: not yet. */
+  /** "complete" after the peer's last message, the error if the call failed, and null until then. */
   #end: "complete" | GrpcError | null = null;
   #wakeReader = (): void => {};
   #writers: (() => void)[] = [];
 
   /** Yields the peer's messages. Throws GrpcError if the call ends before the peer has sent its last one. */
   async *[Symbol.asyncIterator](): AsyncGenerator<Buffer> {
-    // Messages count until later ones are read. The variables of a waiting reader kept 1.4 MB for each idle stream.
+    // Messages stay charged until the next batch is read, because a suspended reader's variables still reference them.
     let readBytes = 0;
     for (;;) {
       const messages = this.#messages;
@@ -50,13 +50,13 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
     }
   }
 
-  /** Sends a framed message (message.ts). Resolves when there is room for another one; rejects when the call has failed. */
+  /** Sends a framed message (message.ts). Resolves when the send queue is empty, and rejects if the call fails. */
   async send(message: Content): Promise<void> {
     this.call.send(message);
     await this.room();
   }
 
-  /** Resolves when there is room for a message; rejects when the call has failed. */
+  /** Resolves when the send queue is empty, and rejects if the call fails. */
   async room(): Promise<void> {
     for (;;) {
       if (this.#end !== null && this.#end !== "complete") throw this.#end;

@@ -14,7 +14,7 @@ import { GrpcError, STATUS } from "./status.ts";
 
 export const PREFIX_BYTES = 5;
 
-/** Returns the message as it is sent. */
+/** Returns a copy of the message with gRPC's length prefix. */
 export function frameMessage(message: Uint8Array): Buffer {
   const framed = Buffer.allocUnsafe(PREFIX_BYTES + message.length);
   framed.set(message, PREFIX_BYTES);
@@ -24,7 +24,7 @@ export function frameMessage(message: Uint8Array): Buffer {
 /** Longer messages are not copied to put their prefix before them. */
 const MAX_COPIED_BYTES = 16 * 1024;
 
-/** Sends a message that has no prefix yet. It must stay as it is. */
+/** Sends a message with a length prefix. The caller must not modify `message` afterwards. */
 export function sendMessage(
   call: Record<"send" | "sendPart", (content: Uint8Array) => void>,
   message: Uint8Array,
@@ -34,7 +34,7 @@ export function sendMessage(
   call.send(message);
 }
 
-/** Returns what must be sent before a message that is sent in pieces. */
+/** Returns the gRPC length prefix for a message of this size. */
 export function prefixOf(byteLength: number): Buffer {
   const prefix = Buffer.alloc(PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
@@ -54,7 +54,7 @@ export function writePrefix(writer: MessageWriter): void {
 }
 
 export interface MessageReceiver {
-  /** The message may be kept. */
+  /** Receives a complete message, which the receiver may keep. */
   message(message: Buffer): void;
   /** Like `message`, for one that is compressed. Without this function, those are refused. */
   compressed?(message: Buffer): void;
@@ -62,7 +62,7 @@ export interface MessageReceiver {
   admits?(byteLength: number): boolean;
 }
 
-/** A view keeps its whole buffer in memory, of which only the message is counted. */
+/** A message is returned as a view only if it fills this share of its buffer, since a view keeps the whole buffer alive. */
 const MIN_VIEWED_SHARE = 7 / 8;
 
 /** Finds the messages that arrive on a stream. */
@@ -71,10 +71,10 @@ export class MessageReader extends RecordReader {
   readonly #maxMessageBytes: number;
   readonly #receiver: MessageReceiver;
   readonly #borrows: boolean;
-  /** The last buffer that was borrowed. */
+  /** The pooled buffer of the last message, to be returned by `giveBack`. */
   #borrowed: Buffer | null = null;
 
-  /** `borrows`: messages are valid only until `giveBack`. */
+  /** With `borrows`, messages use pooled buffers and are valid only until `giveBack`. */
   constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
     super(PREFIX_BYTES);
     this.#borrows = borrows;
@@ -105,7 +105,7 @@ export class MessageReader extends RecordReader {
   }
 
   protected override allocate(byteLength: number): Buffer {
-    // A borrowed buffer can be twice as large, so a large one needs a claim.
+    // A pooled buffer can be twice the requested size, so a large one is used only if memory is reserved.
     const isBorrowed = this.#borrows && (this.hasRoom || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
     return isBorrowed ? (this.#borrowed = borrowBuffer(byteLength)) : super.allocate(byteLength);
   }
@@ -117,7 +117,7 @@ export class MessageReader extends RecordReader {
   protected recordBytes(bytes: Buffer, at: number): number {
     const length = bytes.readUInt32BE(at + 1);
     if (length > this.#maxMessageBytes) {
-      // The text of grpc-go, which Kubernetes and others look for.
+      // Use grpc-go's wording, which Kubernetes and other clients match on.
       const message = `grpc: received message larger than max (${length} vs. ${this.#maxMessageBytes})`;
       throw new GrpcError(STATUS.resourceExhausted, message);
     }

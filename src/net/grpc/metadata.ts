@@ -34,7 +34,7 @@ export function metadataFields(metadata: Metadata): readonly HeaderField[] {
   });
 }
 
-/** Several values of one binary name may come as one field, separated by commas. */
+/** Extracts the application metadata from header fields. A binary field may hold several comma-separated values. */
 export function metadataOf(fields: readonly HeaderField[]): Metadata {
   return fields
     .filter(({ name, isPseudo }) => !isPseudo && !PROTOCOL_HEADERS.has(name))

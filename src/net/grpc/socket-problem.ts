@@ -44,7 +44,7 @@ export function connectError(
   return explained("this machine has no route there, or no free socket", "ENETUNREACH");
 }
 
-/** ENOENT: a Unix socket is gone. */
+/** Error codes which mean that no process serves the address. ENOENT is for a missing Unix socket. */
 const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
 
 /** Returns whether the other machine has reported that no process serves a connection. */

@@ -3,13 +3,13 @@
  * minor garbage collection. New buffers would double the number of full collections of a leader that gets large values.
  */
 
-/** JavaScriptCore allocates smaller buffers quickly. */
+/** Smaller buffers are not pooled, because JavaScriptCore allocates them quickly. */
 const MIN_BYTES = 1024;
 const MAX_SPARE_BYTES = 8 * 1024 * 1024;
-/** All spare buffers are dropped after this time, so that an idle server has none, and sizes that are no longer in use take no room. */
+/** The pool is emptied after this time, so that idle servers and unused sizes hold no memory. */
 const KEPT_MS = 1000;
 
-/** By the logarithm of their size. */
+/** The pooled buffers, keyed by log2 of their size. */
 const spare = new Map<number, Buffer[]>();
 let spareBytes = 0;
 

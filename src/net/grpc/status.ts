@@ -33,9 +33,9 @@ export class GrpcError extends Error {
   override readonly name = "GrpcError";
   /** One of `STATUS`. */
   readonly status: number;
-  /** Sent, or received, beside the status. */
+  /** Additional trailers that accompany the status. */
   readonly trailers: readonly HeaderField[];
-  /** Tells programs what the status does not, so that they need not read the message. "": the error has none. */
+  /** A machine-readable cause that is more specific than the status, or "" if there is none. */
   readonly reason: string;
 
   constructor(status: number, message: string, trailers: readonly HeaderField[] = [], reason = "") {
@@ -53,7 +53,7 @@ export const DAMAGED = new GrpcError(
   "damaged",
 );
 
-/** Returns whether the data is lost at every server. After DAMAGED, another server may have it. */
+/** Returns whether the data is lost on all servers. `DAMAGED` does not count, since it concerns only one member's files. */
 export function isDataLoss(error: GrpcError): boolean {
   if (error.trailers.some(({ name }) => name === DATA_LOSS_TRAILER)) return true;
   return error.status === STATUS.dataLoss && error.reason !== DAMAGED.reason;
@@ -65,7 +65,10 @@ export function callErrorOf(error: unknown): GrpcError | null {
   return error instanceof GrpcError ? error : null;
 }
 
-/** In characters. Clients drop a connection whose headers are too large for them, and the error message may repeat a long argument. */
+/**
+ * Status messages are cut to this many characters: they may quote a long argument, and clients disconnect on oversized
+ * headers.
+ */
 const MAX_MESSAGE_LENGTH = 1024;
 
 /** Encodes a status message for a header: printable ASCII except "%" stays, other UTF-8 bytes become %XX. */
@@ -89,7 +92,7 @@ export function decodeStatusMessage(text: string): string {
   return Buffer.from(bytes, "latin1").toString("utf8");
 }
 
-/** A port answers a gRPC call over HTTP/1 with the HTTP status 505, which a proxy passes on. */
+/** The error for HTTP status 505, with which RaftKV answers a gRPC call that a proxy has downgraded to HTTP/1. */
 export const NEEDS_HTTP2: GrpcError = new GrpcError(
   STATUS.unavailable,
   "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2",

@@ -22,7 +22,7 @@ export interface ByteStream extends EventEmitter {
   readonly isInternal?: boolean;
   /** Returns false if not all bytes could leave. "drain" follows when they have. */
   write(bytes: Uint8Array): boolean;
-  /** As `write`, for the first bytes of a buffer that may be changed afterwards. */
+  /** Writes the first `byteLength` bytes, and copies any that must wait, so the caller may reuse the buffer. */
   writeCopy?(bytes: Uint8Array, byteLength: number): boolean;
   /** Stops "data" until `resume`, so that the other side has to wait. */
   pause?(): void;
@@ -39,12 +39,12 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   certificate: X509Certificate | null = null;
   /** Whether the first bytes have arrived. On a port with TLS, they tell whether the client uses it. */
   hasBegun = false;
-  /** The path of the Unix socket at which the connection came in; null: it did not. */
+  /** The path of the Unix socket that accepted the connection, or null otherwise. */
   localPath: string | null = null;
-  /** null: the server has not accepted the connection yet. */
+  /** The underlying socket, or null while an outgoing connection is being established. */
   #socket: Socket<TcpSocket> | null;
   #isMade: boolean;
-  /** What the system had no room for, or what was written before there was a connection. */
+  /** Bytes that did not fit into the kernel's send buffer, or were written before the connection was established. */
   #unsent: Uint8Array | null = null;
   #isEnding = false;
 
@@ -76,13 +76,13 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.#socket = socket;
   }
 
-  /** The server has accepted the connection. Nothing is sent before `connected`. */
+  /** Called when the TCP connection is established. Writes stay buffered until `connected`. */
   opened(socket: Socket<TcpSocket>): void {
     this.#socket = socket;
     if (this.destroyed) socket.terminate();
   }
 
-  /** The connection is made, with its TLS handshake if it has one. */
+  /** Called when the connection is ready, after any TLS handshake. Sends the buffered writes. */
   connected(): void {
     this.#isMade = true;
     if (!this.destroyed) this.flush();
@@ -103,9 +103,9 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     return rest === null;
   }
 
-  /** Returns what the system has no room for. */
+  /** Writes to the socket, and returns the bytes that the kernel did not accept, or null. */
   #send(bytes: Uint8Array, byteLength: number): Uint8Array | null {
-    // -1: the connection is closed, and "close" follows.
+    // `write` returns -1 on a closed socket. A "close" event follows.
     const sentBytes = Math.max(0, this.#socket?.write(bytes, 0, byteLength) ?? 0);
     return sentBytes === byteLength ? null : bytes.subarray(sentBytes, byteLength);
   }
@@ -129,7 +129,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.#socket?.terminate();
   }
 
-  /** The system has room for more. */
+  /** Sends buffered bytes when the socket becomes writable, and emits "drain" once none are left. */
   flush(): void {
     const unsent = this.#unsent;
     if (unsent === null || !this.#isMade) return;
@@ -139,7 +139,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.emit("drain");
   }
 
-  /** The connection cannot be made. */
+  /** Reports that connecting has failed, and destroys the socket. */
   failed(error: Error): void {
     if (this.destroyed) return;
     this.destroyed = true;
@@ -172,7 +172,7 @@ export interface Encryption {
   readonly handler: SocketHandler<TcpSocket>;
 }
 
-/** Returns a connection at once. What is written before it is made follows then. */
+/** Starts connecting, and returns the stream at once. Writes are buffered until it is connected. */
 export function connectTcp(host: string, port: number, tls?: Encryption): ByteStream {
   const connection = new TcpSocket(null);
   let isSent = false;
@@ -205,7 +205,7 @@ export function isSocketPath(host: string): boolean {
   return host.includes("/");
 }
 
-/** Throws if the port is taken, or if this machine does not have the address. `adapt` adds TLS (tls-port.ts). */
+/** Listens on a port or Unix socket, and throws if the address is taken or not local. `adapt` adds TLS (tls-port.ts). */
 export function listenTcp(
   host: string,
   port: number,
@@ -224,7 +224,7 @@ export function listenTcp(
   };
   const options = { allowHalfOpen: true, socket: adapt(handler) };
   if (!isSocketPath(host)) return Bun.listen({ ...options, hostname: host, port });
-  // It lacks only `hostname` and `port`.
+  // The cast is harmless: a Unix socket listener lacks only `hostname` and `port`.
   return Bun.listen({ ...options, unix: host }) as unknown as TCPSocketListener;
 }
 

@@ -9,7 +9,7 @@ const UNIT_MS: Readonly<Record<string, number>> = {
   n: 1e-6,
 };
 
-/** The longest time that a timer can wait: 25 days. It would run at once for more. */
+/** The longest delay that setTimeout supports, about 25 days. With a longer one, it fires at once. */
 export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Returns milliseconds, at most `MAX_TIMER_MS`, or null if the text is not a timeout. */

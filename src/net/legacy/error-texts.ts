@@ -1,4 +1,4 @@
-/** Releases 0.1 and 0.2 send errors without a reason, and so does etcd. Their texts tell it. */
+/** Infers an error's `Reason` from its message, because etcd and releases 0.1 and 0.2 send no reason trailer. */
 import { ETCD_ERRORS, type Reason } from "../wire/etcd-errors.ts";
 
 const PREFIX = "etcdserver: ";
@@ -18,7 +18,7 @@ export function reasonOfText(message: string): Reason | null {
   return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
 }
 
-/** Stands for the field `changing` of ClusterStatus, which these releases lack. */
+/** Infers `ClusterStatus.changing` from the message, because releases 0.1 and 0.2 lack that field. */
 export function isChangingText(message: string): boolean {
   return message === "the cluster is being started or searched for";
 }

@@ -53,7 +53,7 @@ export const TXN: RequestFormat<Transaction> = {
   keys: itself,
 };
 
-/** A grant or a revocation counts as a write of its user. */
+/** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
 export const LEASE_CHANGE: RequestFormat<BySchema> = { keys: () => ({ operation: null }) };
 
 type Candidate = Etcd["CampaignRequest"];
@@ -93,7 +93,7 @@ export const RESIGN: RequestFormat<LeaderKey> = {
   keys: ({ name, key }) => ({ name, operation: deleteOf(key) }),
 };
 
-/** The request is the name of an election. */
+/** The format of Leader and Observe requests, which decode to the election's name. */
 export const ELECTION: RequestFormat<ByteString> = {
   decode: (bytes) => decoded(bytes, fieldIn("LeaderRequest", "name")),
   keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
@@ -113,7 +113,7 @@ function entering({ name, lease, value }: Candidate): KeyAccess {
   return { name, operation, ...(lease === NO_LEASE && { within: queueOf(name) }) };
 }
 
-/** The handlers compare a key before they put it, which needs the same right as to get its former version. */
+/** Describes a put that also needs read permission, because lock and election handlers compare the key first. */
 function checkedPut(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
   return { ...putOf(key, value), lease, wantsFormer: true };
 }
@@ -127,7 +127,7 @@ function anyPut(cursor: MessageCursor): ViewedPut | PutOperation {
   return plainPut(cursor) ?? decodePut(cursor);
 }
 
-/** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
+/** Decodes the common Put that has only a key and a value, or returns null. Does not move the caller's cursor. */
 function plainPut({ bytes, at, end }: MessageCursor): ViewedPut | null {
   const cursor = new MessageCursor(bytes, at, end);
   if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;

@@ -24,7 +24,7 @@ export const PAST_CHANGES: RequestFormat<ChangesQuery> = {
   keys: ({ range }) => ({ operation: readOf(range), isFiltered: true }),
 };
 
-/** Returns the format of a method without keys, whose handler gets and returns other types than the messages. */
+/** Returns the format of a method that accesses no keys and has a custom codec. */
 export function withCodec<Request, Answer extends object>(
   codec: ServedRpc<Request, Answer>,
 ): RequestFormat<Request> {

@@ -6,8 +6,8 @@ import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
- * Tags, lengths and numbers in one request, for each operation of the largest transaction. A request with millions of tiny fields
- * stopped a leader for a second.
+ * The decoding budget in varints (tags, lengths, numbers) per allowed transaction operation. Without it, a request with
+ * millions of tiny fields would stall a leader for a second.
  */
 const INTEGERS_PER_OPERATION = 25;
 
@@ -23,7 +23,7 @@ export function requestCursor(
 }
 
 class CountingCursor extends MessageCursor {
-  /** How many are left. Shared by all messages within the request. */
+  /** The remaining budget of varints, shared by all nested messages of the request. */
   readonly #count: { integers: number };
 
   constructor({ bytes, at, end }: MessageCursor, count: { integers: number }) {
@@ -42,7 +42,7 @@ class CountingCursor extends MessageCursor {
   }
 }
 
-/** Throws GrpcError if the request is malformed or contradicts itself. */
+/** Decodes a request within the limits. Throws GrpcError if it is malformed or inconsistent. */
 export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R, limits?: RequestLimits): R {
   try {
     return decode(requestCursor(request, limits));

@@ -1,4 +1,7 @@
-/** How a method reads its request, and which keys that touches. Rights, rates and the accounting all go by this. */
+/**
+ * Describes how a method decodes its request, and which keys it accesses. Authorization, rate limits and load
+ * accounting use this.
+ */
 import type { ByteRange, ByteString } from "../../base/byte-string.ts";
 import type {
   DeleteOperation,
@@ -12,22 +15,25 @@ import type { RequestLimits } from "./request-limits.ts";
 
 /** What a request does to keys. */
 export interface KeyAccess {
-  /** The same reads and writes, as a client of etcd would ask for them. null: a write that names no key. */
+  /** The equivalent etcd KV operation, or null for a write that names no key. */
   readonly operation: Operation | null;
   /** What logs show in place of the key, such as the name of a lock. */
   readonly name?: ByteString;
   /** The caller needs no right to the whole range, and gets the part that it may read. */
   readonly isFiltered?: true;
-  /** The key of the operation is a sample: the handler chooses one in this range, and reads and writes it. */
+  /** If set, the operation's key is only an example: the handler picks a key in this range, and reads and writes it. */
   readonly within?: KeyRange;
 }
 
 export interface RequestFormat<Request> {
-  /** Throws GrpcError or RaftKvError. Absent: by the schema of the method. */
+  /** Decodes the request, or throws GrpcError or RaftKvError. By default the method's protobuf schema is used. */
   decode?(bytes: Buffer, limits: RequestLimits): Request;
-  /** Absent: the handler returns bytes, or a message of the schema. */
+  /** Encodes the response. If absent, the handler returns bytes or a message of the protobuf schema. */
   encode?(response: object): Buffer;
-  /** Absent: the request touches no keys, and no rate delays it. May throw as `decode`. */
+  /**
+   * Returns the keys that the request accesses, and may throw like `decode`. If absent, there are none, and no rate
+   * limit applies.
+   */
   keys?(request: Request): KeyAccess;
 }
 

@@ -1,21 +1,24 @@
-/** How large a request of etcd's API may be. The member that a client calls decides that: the others take whatever it has admitted. */
+/**
+ * Size limits for requests of etcd's API. Only the member that the client calls enforces them; its peers accept what it
+ * forwards.
+ */
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
 import { MAX_ETCD_REQUEST_BYTES } from "../wire/arguments.ts";
 
 export interface RequestLimits {
-  /** In a branch of a transaction. */
+  /** The maximum number of operations in one branch of a transaction. */
   readonly maxOperations: number;
-  /** At most MAX_RAISED_REQUEST_BYTES. */
+  /** The maximum request size, which cannot exceed MAX_RAISED_REQUEST_BYTES. */
   readonly maxBytes: number;
 }
 
-/** As in etcd. They also hold at cluster version 1, whatever is configured. */
+/** etcd's default limits. At cluster version 1 they apply regardless of the configuration. */
 export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
   maxOperations: MAX_OPERATIONS,
   maxBytes: MAX_ETCD_REQUEST_BYTES,
 };
 
-/** Of a transaction with all those within it: by default, as many as one level of them can have. */
+/** Returns the limit on operations in a transaction including all nested ones. The default allows one full level of nesting. */
 export function maxOperationsInAll({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, MAX_OPERATIONS);
 }

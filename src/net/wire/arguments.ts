@@ -11,10 +11,10 @@ import { parseRequestId, parseFrontendCall } from "../../engine/kv/commands/writ
 /** The maximum number of writes in a PutMany. A server does nothing else while it applies them. */
 export const MAX_WRITES = 4096;
 
-/** The default limit of etcd. */
+/** etcd's default for --max-request-bytes. */
 export const MAX_ETCD_REQUEST_BYTES = 1.5 * 1024 * 1024;
 
-/** How far it can be raised. An entry of the log that does not fit into a message between servers would hold up all later ones. */
+/** The highest configurable request limit. A log entry too large for a peer message would block all later entries. */
 export const MAX_RAISED_REQUEST_BYTES = 64 * 1024 * 1024;
 
 /** The maximum size of a PutMany, unless the largest possible Put is larger. */
@@ -22,7 +22,7 @@ const MAX_BATCH_BYTES = 1024 * 1024;
 /** What the encoding of a write adds to its key and value, at most. */
 const MAX_FRAMING_BYTES = 16;
 
-/** In bytes of UTF-8. */
+/** Size limits for keys and values, in UTF-8 bytes. */
 export interface TextLimits {
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
@@ -34,7 +34,7 @@ export function parseKey(key: Buffer, limits: TextLimits): ByteString {
   return parseText("key", key, limits.maxKeyBytes);
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Validates a Put and converts it to a command. Throws RaftKvError "invalidArgument". */
 export function parsePut(message: KeyValue, limits: TextLimits): PutCommand {
   const write = parseWrite(message, limits);
   return { kind: "put", ...write, request: parseRequestId(message), routed: parseFrontendCall(message) };
@@ -50,7 +50,7 @@ export function checkPut(message: KeyValue, limits: TextLimits): void {
   parseRequestId(message);
 }
 
-/** Throws RaftKvError "invalidArgument", which names the first invalid write. */
+/** Validates a PutMany and converts it to a command. Throws RaftKvError "invalidArgument", naming the first invalid write. */
 export function parsePutMany(message: PutManyArgs, limits: TextLimits): PutManyCommand {
   const request = parseRequestId(message);
   const routed = parseFrontendCall(message);

@@ -1,7 +1,7 @@
-/** The ids that a client gives to a write, so that it may send the write again at any member or frontend (C1). */
+/** The retry ids that a client attaches to a write, so that it takes effect once even if resent to another member (rule C1). */
 import { invalid } from "../../base/received.ts";
 
-/** Metadata. Only processes whose answer to WhoAmI has `retryScope` read it. */
+/** The metadata key of the retry ids. Only servers that report `retryScope` in WhoAmI support it. */
 export const CLIENT_CALL = "raftkv-client-call";
 
 export interface ClientCall {
@@ -9,7 +9,7 @@ export interface ClientCall {
   readonly secret: string;
   /** The UTF-8 bytes of a user's name, in hex. No other user can use the ids. "": only the secret protects them. */
   readonly user: string;
-  /** As `routerCall` and `pending` of a RoutedCall. */
+  /** This write's sequence number, and the lowest number that the client may still resend. */
   readonly call: number;
   readonly pending: number;
   /** Set if an earlier attempt may have taken effect: a revision that the store had before the first one. */
@@ -22,7 +22,7 @@ export function formatClientCall({ secret, user, call, pending, sinceRevision }:
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Parses the retry ids from their metadata value. Throws RaftKvError "invalidArgument". */
 export function parseClientCall(text: string): ClientCall {
   const [, secret, user = "", call, pending, since] = FORM.exec(text) ?? [];
   if (secret === undefined || Number(pending) < 1 || Number(pending) > Number(call))

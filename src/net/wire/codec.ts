@@ -149,7 +149,7 @@ export function readIndexReplyFromWire({ index, indexTerm, code }: WireReadIndex
   return { kind: "readIndexReply", readIndex, ...(indexTerm > 0 ? { indexTerm } : {}) };
 }
 
-/** Also checks the command, which nobody does afterwards. */
+/** Decodes a log entry and validates its command, which is not validated again before it is applied. */
 function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
   const entry = decodeEntry(index, cursor);
   if (entry.payload.kind === "command") checkCommand(entry.payload.command);
@@ -166,7 +166,7 @@ export function entriesToWire(entries: readonly Entry[]): Buffer {
   return writer.buffer.subarray(writer.start);
 }
 
-/** The commands are views of `bytes`. Throws RaftKvError "invalidArgument". */
+/** Decodes log entries, whose commands remain views of `bytes`. Throws RaftKvError "invalidArgument". */
 export function entriesFromWire(firstIndex: LogIndex, bytes: Buffer): readonly Entry[] {
   const entries: Entry[] = [];
   const cursor = new MessageCursor(bytes);

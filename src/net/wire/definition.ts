@@ -16,7 +16,7 @@ export interface FramedRpc extends ServedRpc<object, object> {
   /** Encodes a message together with its prefix (grpc/message.ts). */
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
-  /** As `frameRequest`, but the commands of entries are not copied. They never change. */
+  /** Encodes like `frameRequest`, but references the immutable commands of log entries instead of copying them. */
   readonly shareRequest: (message: object) => Buffer | ByteChain;
 }
 
@@ -72,7 +72,7 @@ function framedRpc(method: protobuf.Method): FramedRpc {
   };
 }
 
-/** A start needs few of the codecs. */
+/** Builds a codec on first use, because startup needs only a few of them. */
 function lazyCodec(type: string): () => MessageCodec {
   let codec: MessageCodec | undefined;
   return () => (codec ??= MessageCodec.of(schema.lookupType(`raft.${type}`)));

@@ -8,7 +8,7 @@ import type { WireCode } from "./wire.ts";
 type Status = keyof typeof STATUS;
 
 interface ErrorRow {
-  /** A reply with this code is read as the first row that has it. */
+  /** The code in a raft.proto reply. If several rows share one, it decodes to the first of them. */
   readonly wire: Exclude<WireCode, "OK">;
   readonly status: Status;
   /** The statuses that are read as this kind. gRPC itself sends some of them, also after the call has taken effect. */
@@ -30,7 +30,7 @@ export const ERRORS: Readonly<Record<ErrorCode, ErrorRow>> = {
     status: "deadlineExceeded",
     readFrom: ["deadlineExceeded", "unavailable", "cancelled"],
   },
-  // The other process refuses the connection, whatever the call is.
+  // UNAUTHENTICATED means that the server rejected the whole connection, so the call was not processed.
   unavailable: { wire: "UNAVAILABLE", status: "unavailable", readFrom: ["unauthenticated"] },
   diskFull: { wire: "UNAVAILABLE", status: "unavailable", reason: "noSpace" },
   noCluster: { wire: "NO_CLUSTER", status: "failedPrecondition" },
@@ -67,7 +67,7 @@ export function codeOfStatus(status: number, reason: string | null): ErrorCode {
   );
 }
 
-/** Returns null for an error that no handler has chosen, such as that of a broken connection. */
+/** Returns the error's reason, or null if it comes from the transport rather than from a handler. */
 export function reasonOf({ reason, message }: Pick<GrpcError, "reason" | "message">): Reason | null {
   return reason === "" ? reasonOfText(message) : (reason as Reason);
 }

@@ -4,9 +4,12 @@ import { MalformedMessage } from "../../base/protobuf/message-cursor.ts";
 import type { CommandRefusal } from "../../engine/kv/commands/command.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 
-/** What RaftKV's own processes read of an error, beside its status. It crosses the wire, so a name never changes. */
+/**
+ * The machine-readable cause of an error, used between RaftKV processes. It is sent on the wire, so these names must
+ * not change.
+ */
 export type Reason =
-  /** The state machine has refused the command. It recognises a repeated write, so this holds for earlier attempts, too. */
+  /** The state machine rejected the command. It deduplicates retries, so earlier attempts had no effect either. */
   | "verdict"
   | "answerLost"
   /** No leader has got the write. */
@@ -17,7 +20,7 @@ export type Reason =
   | "invalidToken"
   | "overloaded"
   | "noSpace"
-  /** The space that is exceeded is that of the disks, and no quota. */
+  /** The write failed because the disks are full, not because of a quota. */
   | "diskFull"
   /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
   | "other";
@@ -30,7 +33,11 @@ export const STALE_USERS =
 
 export const NOT_LOADED = "this standby has not loaded its source yet, so a snapshot would be empty";
 
-/** "request is too large", "corrupt cluster" and a lack of space are no verdicts: a member also gives them before it proposes a write. */
+/**
+ * The status and reason of each etcd error text. "request is too large", "corrupt cluster" and lack of space do not
+ * have the reason "verdict" (rejected by the state machine), because a member can also return them before it proposes a
+ * write.
+ */
 export const ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
   "key not found": [STATUS.invalidArgument, "verdict"],
@@ -70,7 +77,7 @@ export const ETCD_ERRORS = {
   "too many learner members in cluster": [STATUS.failedPrecondition],
   "can only promote a learner member": [STATUS.failedPrecondition],
   "can only promote a learner member which is in sync with leader": [STATUS.failedPrecondition],
-  // As etcd answers it, although its clients know another code.
+  // etcd's server returns UNKNOWN for this error, although its client library defines another code.
   "re-configuration failed due to not enough started members": [STATUS.unknown],
   "bad leader transferee": [STATUS.failedPrecondition],
   "unhealthy cluster": [STATUS.unavailable],
@@ -81,7 +88,7 @@ export const ETCD_ERRORS = {
   "request timed out, possibly due to previous leader failure": [STATUS.unavailable, "answerLost"],
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
   "server stopped": [STATUS.unavailable],
-  // etcd has none of these.
+  // The remaining errors exist only in RaftKV.
   [STANDBY]: [STATUS.failedPrecondition],
   [STALE_USERS]: [STATUS.unavailable],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
@@ -119,9 +126,9 @@ export function explanationOf(message: string, reason: Reason | null): string {
 /** The outcome of a write is unknown, and stays so: the server that would have answered is gone. */
 export const ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
 
-/** Returns the error for arguments that a codec refuses: its messages are texts of etcd. */
+/** Wraps a decoding error in etcd's format. The codecs already use etcd's error texts. */
 export function argumentError(cause: string | RaftKvError): GrpcError {
-  // As grpc-go answers a broken protobuf.
+  // grpc-go reports malformed protobuf as INTERNAL, so etcd does too.
   const status = cause instanceof MalformedMessage ? STATUS.internal : STATUS.invalidArgument;
   return errorWith("other", status, `etcdserver: ${describeError(cause)}`);
 }

@@ -9,7 +9,7 @@ export function etcdSchema(): protobuf.Namespace {
   return (schema ??= schemaIn(ETCD_SCHEMA));
 }
 
-/** `json` is from proto/schemas.ts. */
+/** Loads a protobuf schema from its JSON form in proto/schemas.ts. */
 export function schemaIn(json: string): protobuf.Namespace {
   return new protobuf.Root().addJSON(JSON.parse(json));
 }

@@ -56,7 +56,8 @@ export const MOMENT: ServedRpc<MomentQuery, Moment> = {
 };
 
 function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
-  // No key is empty, so the range that ends at "\0" has none, like one that ends where it starts.
+  // These ranges are empty, but as rangeEnd, "" means one key and "\0" means no upper bound. Send another empty range
+  // instead.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
   return { key: start, rangeEnd: end ?? "\0" };
 }

@@ -10,7 +10,7 @@ export interface LimitChange {
   readonly former: Limit | null;
 }
 
-/** raft.proto documents the fields. */
+/** The current usage of one measure of a limit. raft.proto documents the fields. */
 export interface MeasureUse {
   readonly measure: Measure;
   readonly used?: number | undefined;

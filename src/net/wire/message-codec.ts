@@ -34,7 +34,7 @@ export interface CodecOptions {
   readonly kinds: Readonly<Record<string, Kind>>;
   /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
   readonly maxFields: number;
-  /** A Shortcut for some messages, by their full names. */
+  /** Hand-written fast codecs for frequent messages, by full message name. */
   readonly shortcuts?: Readonly<Record<string, object>>;
 }
 
@@ -68,7 +68,7 @@ interface Field {
   readonly tag: number;
   readonly kind: Kind;
   readonly isRepeated: boolean;
-  /** What a received message has if the field is absent. undefined: the message lacks the field, too. */
+  /** The decoded value of an absent field. If undefined, the property is omitted. */
   readonly absent: unknown;
   /** The values of an enum. */
   readonly names: Readonly<Record<number, string>>;
@@ -77,13 +77,13 @@ interface Field {
   readonly message: MessageCodec | null;
 }
 
-/** Used for every message: encoding one never calls anything that encodes another one. */
+/** One writer is shared by all messages, which is safe because encoding is never re-entered. */
 const writer = new ChainWriter();
 
 const codecs = new Map<CodecOptions, Map<protobuf.Type, MessageCodec>>();
 
 export class MessageCodec<M extends object = object> {
-  /** In the order in which they are written: the highest number first. */
+  /** The fields in descending order of their numbers, because messages are written back to front. */
   readonly #fields: readonly Field[];
   readonly #byNumber: readonly (Field | undefined)[];
   readonly #absent: Readonly<Message>;
@@ -112,7 +112,7 @@ export class MessageCodec<M extends object = object> {
     );
   }
 
-  /** The message begins after `freeBytes` that the caller must fill. */
+  /** Encodes a message, leaving `freeBytes` in front of it for the caller to fill. */
   encode(message: Outgoing<M>, freeBytes = 0): Buffer {
     this.#writeWhole(message);
     return writer.toBuffer(freeBytes);
@@ -125,7 +125,7 @@ export class MessageCodec<M extends object = object> {
     return writer.toChain();
   }
 
-  /** Long values of type bytes are views of `bytes`. Throws if `bytes` is not a valid message. */
+  /** Decodes a message, or throws if it is malformed. Long bytes fields remain views of `bytes`. */
   decode(bytes: Buffer): M {
     const usual = this.#shortcut?.read(new MessageCursor(bytes, 0, bytes.length)) ?? null;
     return usual === null ? this.read(new MessageCursor(bytes, 0, bytes.length)) : (usual as M);

@@ -1,6 +1,6 @@
 /** The descriptor of a method, which every client takes. The fields have the names that grpc-js gives them. */
 export interface Rpc<Request, Response> {
-  /** "/package.Service/Method" */
+  /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
   readonly requestSerialize: (request: Request) => Buffer;
   readonly responseDeserialize: (bytes: Buffer) => Response;

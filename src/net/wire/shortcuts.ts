@@ -1,6 +1,6 @@
 /**
- * Codecs for the usual form of the messages that members exchange for every write and read. MessageCodec looks up each field by its name,
- * which takes several times as long. A message with a rare field is left to it.
+ * Hand-written fast codecs for the messages that members exchange for every write and read. The generic MessageCodec is
+ * several times slower, and serves as the fallback for a message with a rare field.
  */
 import { part } from "../../base/part.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -25,9 +25,9 @@ export interface Shortcut<M> {
   readonly read: (cursor: MessageCursor) => Incoming<M> | null;
 }
 
-/** The number of this field in every request. */
+/** The field number of the cluster id, which is the same in every request. */
 const CLUSTER_ID = 16;
-/** Far below the limit of MessageCodec, and above the size of a batch. */
+/** Messages with more fields fall back to MessageCodec. A full batch has fewer. */
 const MAX_FIELDS = 2048;
 const NO_BYTES = Buffer.alloc(0);
 const NONE: readonly never[] = [];
@@ -35,16 +35,19 @@ const NONE: readonly never[] = [];
 /** The fields of the last message that was scanned. */
 class UsualFields {
   clusterId = "";
-  /** The elements of its one repeated field. */
+  /** The elements of the message's only repeated field. */
   list: MessageCursor[] = [];
-  /** By the number of the field. */
+  /** The integer fields, indexed by field number. */
   readonly #integers: number[] = Array.from({ length: 32 }, () => 0);
   #presentBits = 0;
-  /** All messages have the same id, and comparing is quicker than creating a string. */
+  /** Caches this process's cluster id, because comparing bytes is faster than creating a string for each message. */
   #knownId = "";
   #knownIdBytes: Buffer = NO_BYTES;
 
-  /** `integerBits` has a bit for the number of each usual integer. Returns false at any other field but the id and the list. */
+  /**
+   * Reads a message's fields. `integerBits` is a bitmask of the expected integer fields. Returns false at an unexpected
+   * field.
+   */
   scan(cursor: MessageCursor, integerBits: number, listTag: number = -1): boolean {
     this.clusterId = "";
     this.#presentBits = 0;
@@ -65,7 +68,7 @@ class UsualFields {
     return true;
   }
 
-  /** Returns the list, and keeps no message alive. */
+  /** Returns the repeated field and drops the reference to it, so that the message's buffer can be freed. */
   takeList(): readonly MessageCursor[] {
     const { list } = this;
     if (list.length === 0) return NONE;
@@ -98,7 +101,7 @@ class UsualFields {
     let same = 0;
     while (same < length && bytes[at + same] === known[same]) same++;
     const isKnown = same === length && length === known.length;
-    // Only the id that this process sends is kept, so that a stranger's long one takes no memory.
+    // A foreign cluster id is decoded but not cached, because it can be arbitrarily long.
     this.clusterId = isKnown ? this.#knownId : bytes.toString("utf8", at, at + length);
   }
 
@@ -332,7 +335,7 @@ const readIndexReply: Shortcut<WireReadIndexReply> = {
   },
 };
 
-/** By the full name of the message. tests/net/wire/shortcuts.test.ts fails if one of them ignores a field of raft.proto. */
+/** The fast codecs, by full message name. tests/net/wire/shortcuts.test.ts fails if one ignores a field of raft.proto. */
 export const SHORTCUTS: Readonly<Record<string, object>> = {
   ".raft.AppendEntriesArgs": appendEntries,
   ".raft.AppendEntriesReply": appendEntriesReply,

@@ -9,7 +9,7 @@ import {
 import { codecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 
-/** Each key is searched for these texts, within one step. */
+/** Limits the length of `containing` and `separator`, because each key is searched for them without yielding. */
 const MAX_SEARCHED_BYTES = 1024;
 
 const ARGS = codecOf("raft.ChildrenArgs");

@@ -12,7 +12,7 @@ import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo, O
 
 type SnapshotInfo = SnapshotChunk["info"];
 
-/** Larger sizes are errors. */
+/** A sanity limit on the announced size of a snapshot. */
 const MAX_SNAPSHOT_BYTES = 2 ** 40;
 
 const CHECKSUM = /^[0-9a-f]{8}$/;
@@ -34,7 +34,7 @@ export function chunkToWire(chunk: SnapshotChunk, clusterId: string): Outgoing<I
   };
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Validates and converts an InstallSnapshot request. Throws RaftKvError "invalidArgument". */
 export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   const { lastIncludedIndex, lastIncludedTerm, totalBytes, checksum, data } = args;
   const term = counter("term", args.term);
@@ -67,7 +67,7 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   };
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Validates and converts an InstallSnapshot reply. Throws RaftKvError "invalidArgument". */
 export function chunkReplyFromWire(reply: WireInstallSnapshotReply): SnapshotChunkReply {
   return {
     kind: "snapshotChunkReply",
@@ -81,7 +81,7 @@ export function snapshotInfoToWire({ position, totalBytes, checksum }: SnapshotI
   return { index: position.index, term: position.term, totalBytes, checksum };
 }
 
-/** Throws RaftKvError "invalidArgument". */
+/** Validates and converts a snapshot's position, size and checksum. Throws RaftKvError "invalidArgument". */
 export function snapshotInfoFromWire({ index, term, totalBytes, checksum }: WireSnapshotInfo): SnapshotInfo {
   const position = { index: counter("snapshot index", index), term: counter("snapshot term", term) };
   if (position.index === 0 || position.term === 0)

@@ -22,14 +22,14 @@ import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
 export interface CallOptions {
   /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */
   readonly timeoutMs: number;
-  /** The server is not told the timeout, which spares both ends a header that is new each time. */
+  /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
   readonly hidesTimeout?: boolean;
   readonly metadata?: Metadata;
 }
 
 /** How a call ended. */
 export interface CallEnd {
-  /** null: with status OK. */
+  /** The call's error, or null if its status is OK. */
   readonly error: GrpcError | null;
   /**
    * The server has certainly not processed the call: it was never sent, or the server said so. Then it is safe to send it
@@ -44,11 +44,11 @@ export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
 export interface ResponseHandler extends MessageReceiver {
   /** Called once, last. */
   ended(end: CallEnd): void;
-  /** Everything that was sent has left the call's queue. */
+  /** Called when the call's send queue has become empty. */
   drained(): void;
-  /** The server has sent the headers of its answer. */
+  /** Called when the response headers arrive. */
   began?(headers: readonly HeaderField[]): void;
-  /** Takes the place of `message`: gets the bytes of all messages as they arrive, with their prefixes. They may be kept. */
+  /** If defined, replaces `message`: receives the raw bytes as they arrive, including length prefixes, and may keep them. */
   bytes?(bytes: Buffer): void;
 }
 
@@ -61,15 +61,15 @@ export class ClientCall implements StreamListener {
   readonly #onTimeout: (call: ClientCall) => void;
   readonly #deadlineMs: number;
   #timer: ReturnType<typeof setTimeout> | null;
-  /** null: the deadline is fixed, because the connection is not paced, or the server has read the request. */
+  /** The pacer whose progress extends the deadline. Null if the connection is not paced, or the server has read the request. */
   #pacer: Pacer | null = null;
-  /** The request ends within so many of the pacer's `sentBytes`. */
+  /** An upper bound on where this request ends, as a value of the pacer's `sentBytes`. */
   #pacedEnd = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
   #headers: readonly HeaderField[] = [];
   #trailers: readonly HeaderField[] = [];
-  /** null: the server has sent no headers. */
+  /** Parses the response messages. Null until the response headers arrive. */
   #reader: MessageReader | null = null;
   /** Messages that wait for a connection. */
   #unsent: { readonly content: SharedContent; readonly isLast: boolean }[] = [];
@@ -105,12 +105,12 @@ export class ClientCall implements StreamListener {
     return this.#stream === null ? this.#unsent.length === 0 : this.#stream.queue.length === 0;
   }
 
-  /** What the server sent before its first message. */
+  /** The metadata in the response headers. */
   get metadata(): Metadata {
     return metadataOf(this.#headers);
   }
 
-  /** What the server sent after its last message. */
+  /** The metadata in the response trailers. */
   get trailers(): Metadata {
     return metadataOf(this.#trailers);
   }
@@ -133,7 +133,7 @@ export class ClientCall implements StreamListener {
     this.send(NO_CONTENT, true);
   }
 
-  /** Lets the call last beyond its deadline. A server that has begun a unary answer does not enforce that. */
+  /** Cancels the local deadline. The server does not enforce it either once a unary response has begun. */
   dropDeadline(): void {
     if (this.#timer !== null) clearTimeout(this.#timer);
   }
@@ -168,12 +168,12 @@ export class ClientCall implements StreamListener {
     stream?.reset(ERROR.cancel, error.message);
   }
 
-  /** Counts bytes that are kept for this call; negative when they are not kept any more. */
+  /** Charges `bytes` to this call's memory account, or releases them if negative. */
   hold(bytes: number): void {
     this.#stream?.hold(bytes);
   }
 
-  /** The messages that have arrived were handled: the server may send more. */
+  /** Reopens the flow-control window after the received messages have been handled. */
   allowMore(): void {
     this.#stream?.allow();
   }
@@ -226,11 +226,11 @@ export class ClientCall implements StreamListener {
     this.#trailers = fields;
     const isCut = (this.#reader?.partialBytes ?? 0) > 0;
     this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnprocessed: false });
-    // The server has answered before it had everything.
+    // The server responded before the request was complete, so stop sending it.
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
 
-  /** Moves the deadline if the server has read this request, or those before it, within the timeout. Returns whether it has. */
+  /** Extends the deadline if the server has read paced data within the timeout. Returns whether it did. */
   #extend(): boolean {
     const pacer = this.#pacer;
     if (pacer === null) return false;
@@ -275,7 +275,7 @@ function parseStatus(text: string): number {
   return /^[0-9]{1,3}$/.test(text) ? Number(text) : STATUS.unknown;
 }
 
-/** https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md */
+/** Maps an HTTP status to a gRPC error: https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md */
 function fromHttpStatus(httpStatus: string): GrpcError {
   const message = `no gRPC answer, but HTTP status ${httpStatus}`;
   switch (httpStatus) {

@@ -1,4 +1,4 @@
-/** The connections of clients. */
+/** Opens outgoing sockets, in plaintext or with TLS. */
 import { isIP } from "node:net";
 import { checkServerIdentity, type DetailedPeerCertificate } from "node:tls";
 import type { SocketHandler, TLSOptions } from "bun";
@@ -21,7 +21,7 @@ export interface ClientTls {
   readonly allowsPlain: boolean;
   /** Encrypt, but do not verify the certificates of servers. */
   readonly trustsAnyServer?: boolean;
-  /** What the certificate of a server needs besides the host. Default: nothing. */
+  /** Names that the server's certificate must match in addition to its host. By default there is no such restriction. */
   readonly allowedNames?: AllowedNames | undefined;
   /** Servers with these certificates are not called. Default: none. */
   readonly revoked?: RevocationList | undefined;
@@ -31,10 +31,10 @@ export interface ClientTls {
 
 const PROTOCOLS = Buffer.from("\x02h2", "latin1");
 
-/** How long a server counts as one without TLS. */
+/** How long to dial a server in plaintext after it turned out not to speak TLS. */
 const PLAIN_MS = 1000;
 
-/** Until when addresses count as those of servers without TLS, on the clock of `performance.now()`. */
+/** For each address, the `performance.now()` time until which it is dialed in plaintext. */
 const plainUntilMs = new Map<string, number>();
 
 /**
@@ -52,12 +52,12 @@ export function openTls(address: string, tls: ClientTls, ip?: string): ByteStrea
   const { host, port } = destination(address, ip);
   const certified = certifiedHost(address);
   const options = {
-    // `node:tls` uses this, too. The types of Bun do not have it.
+    // `secureContext` is missing from Bun's types, but Bun's `node:tls` passes it the same way.
     secureContext: tls.credentials.context.context,
     ALPNProtocols: PROTOCOLS,
     // The name that is sent to the server must not be an IP address.
     serverName: isIP(certified) === 0 ? certified : undefined,
-    // `serverRefusal` decides.
+    // `serverRefusal` verifies the certificate after the handshake instead.
     rejectUnauthorized: false,
   };
   return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
@@ -106,7 +106,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
 }
 
-/** Returns why a server for `host` is not called; null: it is. `error` is from `libraryError`. */
+/** Verifies a server's certificate for `host`. Returns the reason to reject it, or null. `error` comes from `libraryError`. */
 export function serverRefusal(
   certificate: DetailedPeerCertificate | undefined,
   error: string | null,

@@ -12,7 +12,7 @@ export class ClientStream extends MessageStream implements ResponseHandler {
     this.call = client.call(path, options, this);
   }
 
-  /** How the call ended; null: it has not. */
+  /** The call's outcome, or null while it is in flight. */
   get end(): CallEnd | null {
     return this.#end;
   }

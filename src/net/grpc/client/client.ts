@@ -30,19 +30,19 @@ const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
 
 export class GrpcClient {
-  /** "host:port". */
+  /** The server's address as "host:port". */
   readonly address: string;
   readonly #options: GrpcClientOptions;
   readonly #connector: Connector;
-  /** Takes new calls; null: there is none. */
+  /** The connection for new calls, or null while disconnected. */
   #connection: ClientConnection | null = null;
-  /** Gives up the attempt to connect; null: there is none. */
+  /** Cancels the connection attempt in progress. Null if there is none. */
   #cancelAttempt: (() => void) | null = null;
   /** Why the last attempt has failed. */
   #problem = "";
   #failedAttempts = 0;
   #pauseEndsAtMs = 0;
-  /** Calls that wait for a connection, or for room on it, with their paths. */
+  /** Calls that wait for a connection or a free stream, with their method paths. */
   readonly #waiting = new Map<ClientCall, string>();
   readonly #onTimeout = (call: ClientCall): void => {
     this.#waiting.delete(call);
@@ -135,7 +135,7 @@ export class GrpcClient {
     if (this.#connection === null) this.#failWaiting(this.#problem);
   }
 
-  /** The connection takes no new calls any more. */
+  /** Stops using a connection that is draining, and reconnects if calls are waiting. */
   #left(connection: ClientConnection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
@@ -150,7 +150,7 @@ export class GrpcClient {
     }
   }
 
-  /** Fails the waiting calls after `call` has returned: a caller that tries again at once would never return. */
+  /** Fails the waiting calls asynchronously, so that a caller that retries at once does not recurse forever. */
   #failSoon(message: string): void {
     this.#connector.defer(() => {
       if (this.#connection === null && this.#cancelAttempt === null) this.#failWaiting(message);

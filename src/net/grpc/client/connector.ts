@@ -9,18 +9,18 @@ export interface ConnectFailure {
   readonly detail: string;
 }
 
-/** Gets null when the first frame of the server has arrived. Is called once, in a later turn. */
+/** Called once, asynchronously: with null when the server's first frame has arrived, or else with the failure. */
 export type ConnectDone = (failure: ConnectFailure | null) => void;
 
 /** The client that makes its calls on a connection. */
 export interface ConnectionUser {
-  /** Of all calls. */
+  /** Metadata attached to every call on the connection. */
   readonly metadata: Metadata;
-  /** A call has ended, so there may be room for another one. */
+  /** Called when a call has ended, so that a waiting call can take its stream slot. */
   readonly onRoom: () => void;
-  /** The connection takes no new calls any more. */
+  /** Called when the connection stops accepting new calls. */
   readonly onDraining: () => void;
-  /** The deadline of a multiplexed call has passed. */
+  /** Called when a multiplexed call times out. */
   readonly onTimeout: (sentAtMs: number) => void;
 }
 
@@ -32,16 +32,16 @@ export interface ClientConnection {
   readonly isClosed: boolean;
   /** When bytes last arrived. */
   readonly receivedAtMs: number;
-  /** Whether a call has started since then. */
+  /** Whether a call has started since bytes were last received. */
   readonly awaitsAnswer: boolean;
   /** Whether a request in flight is so large that a PING may wait behind it for seconds. */
   readonly hasLargeRequest: boolean;
   assign(user: ConnectionUser): void;
-  /** `canOpen` must be true. */
+  /** Starts a call on a new stream. `canOpen` must be true. */
   start(call: ClientCall, path: string): void;
-  /** See `GrpcClient.multiplex`. */
+  /** Sends a unary call on the method's shared stream. Returns false if the caller must make an ordinary call instead. */
   multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean;
-  /** Makes the server send something. */
+  /** Sends a PING to check that the connection is alive. */
   ping(): void;
   /** Refuses new calls, and closes when those in flight have ended. */
   drain(): void;

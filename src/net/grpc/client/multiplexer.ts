@@ -18,9 +18,9 @@ import {
 
 const OPTIONS: CallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED, "1"]] };
 const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
-/** Ids stay small integers for the compiler. No call is in flight for a billion later ones. */
+/** Call ids wrap at 30 bits to stay unboxed integers. No call remains in flight long enough for its id to be reused. */
 const ID_MASK = 2 ** 30 - 1;
-/** Used by every call. */
+/** A scratch buffer for the length prefix and the call id, shared by all calls. */
 const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES);
 
 interface PendingCall {
@@ -57,7 +57,10 @@ export class Multiplexer implements ResponseHandler {
     this.#setIdle(true);
   }
 
-  /** Whether the stream has worked and ended, as when a proxy limits its time. A stream that was refused would be refused again. */
+  /**
+   * Whether to open a new stream: this one was accepted and then ended, for example by a proxy's timeout. A refused one
+   * is not retried.
+   */
   get needsReplacement(): boolean {
     return this.#wasAccepted && this.#state === "ended";
   }
@@ -94,7 +97,7 @@ export class Multiplexer implements ResponseHandler {
   message(message: Buffer): void {
     if (message.length <= ID_BYTES) throw new GrpcError(STATUS.internal, "an answer without a status");
     this.#stream.allowMore();
-    // It is missing if its deadline has passed.
+    // A call that has timed out is no longer pending, so its late response is dropped.
     const call = this.#pending.get(message.readUInt32BE(0));
     if (call === undefined) return;
     const status = message.readUInt8(ID_BYTES);
@@ -103,7 +106,7 @@ export class Multiplexer implements ResponseHandler {
     else this.#finish(call, null, { error: decodeError(status, content), isUnprocessed: false });
   }
 
-  /** The status of the stream says nothing about its calls: the server may have processed each of them. */
+  /** Fails all pending calls with an unknown outcome: whatever the stream's status, the server may have processed them. */
   ended(end: CallEnd): void {
     this.#state = "ended";
     this.#setIdle(false);

@@ -22,17 +22,17 @@ export interface ConnectionSettings {
   readonly maxMessageBytes: number;
   /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
   readonly silenceMs?: number;
-  /** What the server may send of each answer before we allow more. Default: 1 MiB. */
+  /** The initial flow-control window for each response. Default: 1 MiB. */
   readonly streamWindowBytes?: number;
   /** Requests are paced (pacer.ts), and the timeout of a call starts again whenever the server has read more of them. */
   readonly pace?: PaceListener | undefined;
 }
 
 const STREAM_WINDOW_BYTES = 1024 * 1024;
-/** Takes half a second at 250 kbit/s. */
+/** A request above this size can hold up a PING: it takes half a second at 250 kbit/s. */
 const LARGE_REQUEST_BYTES = 16 * 1024;
 
-/** Only a server needs a limit: a client decides itself what it asks for. */
+/** Clients need no memory budget, because they control how much they request. */
 const UNLIMITED = new MemoryBudget(Infinity);
 
 export class SocketConnection implements ClientConnection {
@@ -40,9 +40,9 @@ export class SocketConnection implements ClientConnection {
   readonly address: string;
   readonly #maxMessageBytes: number;
   readonly #connection: Connection;
-  /** By path. */
+  /** The constant request headers of each method, by path. */
   readonly #fixedFields = new Map<string, FixedFields>();
-  /** By path. */
+  /** The shared stream of each multiplexed method, by path. */
   readonly #multiplexers = new Map<string, Multiplexer>();
   #user: ConnectionUser | null = null;
   #isDraining = false;
@@ -60,7 +60,7 @@ export class SocketConnection implements ClientConnection {
     this.address = address;
     this.#maxMessageBytes = settings.maxMessageBytes;
     let state: ConnectFailure["cause"] | "ready" | null = null;
-    // Before the listeners of the connection, which calls `onClose` from its own.
+    // Register these listeners before the Connection's, so that `state` is set when it calls `onClose`.
     socket.on("error", (error: Error) => (state ??= causeOf(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Connection(socket, {
@@ -120,7 +120,7 @@ export class SocketConnection implements ClientConnection {
     return false;
   }
 
-  /** RaftKV delays the answer to a PING until the next one arrives (outbox.ts). */
+  /** Sends two PINGs, because RaftKV delays its acknowledgement of a PING unless another one follows (outbox.ts). */
   ping(): void {
     this.#connection.outbox.ping();
     this.#connection.outbox.ping();
@@ -143,7 +143,7 @@ export class SocketConnection implements ClientConnection {
       this.#maxMessageBytes,
       this.#user.onTimeout,
     );
-    // The stream may have taken the last id of the connection.
+    // Opening the stream may have used up the last stream id, which makes the connection drain.
     if (this.#isDraining) multiplexer.close();
     else this.#multiplexers.set(path, multiplexer);
   }

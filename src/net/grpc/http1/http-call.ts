@@ -63,7 +63,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
     this.emit("close");
   }
 
-  /** The client has sent everything. */
+  /** Checks the complete request against its content-length, and serves it. */
   ended(): void {
     const length = valueOf(this.#head.fields, "content-length");
     if (length !== null && Number(length) !== this.#bodyBytes) {

@@ -1,18 +1,18 @@
 /**
- * Reads one request of HTTP/1 (RFC 9112) from bytes that arrive in pieces of any size. The body has a length, or comes in chunks:
+ * Reads one request of HTTP/1 (RFC 9112) from bytes that arrive in reads of any size. The body has a length, or comes in chunks:
  *
  *   head  CRLF  ( size in hex  CRLF  bytes  CRLF )*  0  CRLF  trailers  CRLF
  *
  * As in Go, the lines of the head may end with a bare LF. Those of chunks may not: a proxy could see another end of the body there.
  */
 
-/** Tokens and the cookies of other programs on localhost fit. */
+/** The limit on the request line and headers. It allows for tokens, and for cookies that other programs set for localhost. */
 const MAX_HEAD_BYTES = 16 * 1024;
 
-/** Millions of tiny chunks would delay heartbeats. */
+/** Limits the chunks of a request body, because parsing millions of tiny ones would delay heartbeats. */
 const MAX_CHUNKS = 32 * 1024;
 
-/** What a piece of the body takes in memory beside its bytes. */
+/** The estimated memory overhead of each buffered body chunk. */
 export const CHUNK_BYTES = 128;
 
 const CR = 0x0d;
@@ -24,16 +24,16 @@ export interface Head {
   readonly method: string;
   /** The path and the query. */
   readonly target: string;
-  /** `name` is in lower case. */
+  /** Returns a header's value, or null. `name` must be in lower case. */
   readonly header: (name: string) => string | null;
-  /** HTTP/1.0, which has no chunks. */
+  /** Whether the request uses HTTP/1.0, which has no chunked encoding. */
   readonly isOld: boolean;
 }
 
 /** A request after which the connection cannot go on, because nobody knows where the next one begins. */
 export class BadRequest extends Error {
   override readonly name = "BadRequest";
-  /** null: the client speaks another protocol, and gets no answer. One of HTTP/2 would take it for a frame. */
+  /** The HTTP status to respond with, or null to send nothing: an HTTP/2 client would misread the response as a frame. */
   readonly status: number | null;
 
   constructor(status: number | null, message: string) {
@@ -45,12 +45,12 @@ export class BadRequest extends Error {
 type Part = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" | "complete";
 
 export class RequestReader {
-  /** null: it is not complete. */
+  /** The request line and headers, or null until they have fully arrived. */
   head: Head | null = null;
   /** What the request takes in memory. */
   heldBytes = 0;
   #part: Part = "head";
-  /** The beginning of the head, or of a line. */
+  /** The bytes received so far of an incomplete header section or line. */
   #partial = NOTHING;
   #pieces: Buffer[] = [];
   #bodyBytes = 0;
@@ -109,7 +109,7 @@ export class RequestReader {
     this.head = head;
     const [length, coding] = [head.header("content-length"), head.header("transfer-encoding")];
     if (coding !== null) {
-      // A proxy may have gone by the other header (RFC 9112 §6.3).
+      // Reject ambiguous framing, which allows request smuggling through a proxy (RFC 9112 §6.3).
       if (length !== null || head.isOld)
         throw new BadRequest(400, "transfer-encoding needs HTTP/1.1, and no content-length");
       if (coding.toLowerCase() !== "chunked")
@@ -140,7 +140,7 @@ export class RequestReader {
     } else if (line === "") this.#part = "complete";
   }
 
-  /** Returns whether any bytes follow. */
+  /** Prepares to read `byteLength` body bytes, and enforces the size limit. Returns false if the length is 0. */
   #expect(byteLength: number): boolean {
     this.#missingBytes = byteLength;
     this.#bodyBytes += byteLength;
@@ -150,7 +150,7 @@ export class RequestReader {
   }
 }
 
-/** As over HTTP/2, headers have values that can be passed on. */
+/** Matches a header line. Values exclude NUL, CR and LF, so that they can be forwarded over HTTP/2. */
 const FIELD = /^([\w!#$%&'*+.^`|~-]+):([^\0\r\n]*)$/;
 
 /** Returns the position of the LF of the first empty line after `start`; -1: it has not arrived. */

@@ -12,7 +12,7 @@ export interface HttpRequest {
   readonly method: string;
   /** The path and the query. */
   readonly target: string;
-  /** `name` is in lower case. */
+  /** Returns a header's value, or null. `name` must be in lower case. */
   readonly header: (name: string) => string | null;
   readonly body: Buffer;
   readonly connection: ByteStream;
@@ -23,23 +23,23 @@ export interface HttpRequest {
    * client that has given up looks like one that still reads.
    */
   readonly onHangUp?: (listener: () => void) => void;
-  /** Counts bytes that are kept for this request; negative when they are not kept any more. */
+  /** Charges `bytes` to this request's memory account, or releases them if negative. */
   readonly hold: (bytes: number) => void;
 }
 
 /**
- * The promise must not reject. With the header `transfer-encoding`, each piece of the body is sent at once, and the last one may take for
- * ever. If such a body fails, the answer is cut off, so that the client cannot take it for complete.
+ * Serves an HTTP request, and must not reject. A response with `transfer-encoding` is streamed chunk by chunk, possibly
+ * forever. If its body fails, the response is aborted so that the client cannot mistake it for complete.
  */
 export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>;
 
 /** How long a client may take for a request, and to close its side after the last answer. */
 const REQUEST_MS = 10_000;
 
-/** Longer than clients keep an unused connection, so that no request meets its end. */
+/** The keep-alive timeout. It exceeds that of clients, so that the server's close never races with a new request. */
 const IDLE_MS = 10 * 60_000;
 
-/** Of requests that arrive while an earlier one is answered. With more, the client has to wait. */
+/** The limit on buffered pipelined requests. Above it, the socket is paused. */
 const MAX_EARLY_BYTES = 64 * 1024;
 
 export interface Http1Options {
@@ -54,7 +54,7 @@ export interface Http1Options {
 class Exchange extends EventEmitter {
   destroyed = false;
   heldBytes = 0;
-  /** Whether the answer is sent in pieces. */
+  /** Whether the response is being streamed. */
   isOpenEnded = false;
 }
 
@@ -62,16 +62,16 @@ class Exchange extends EventEmitter {
 export class Http1Connection {
   readonly #socket: ByteStream;
   readonly #options: Http1Options;
-  /** null: no request is arriving. */
+  /** Parses the request that is arriving. Null between requests. */
   #reader: RequestReader | null = null;
-  /** null: no request is being answered. */
+  /** The request being served, or null if there is none. */
   #exchange: Exchange | null = null;
-  /** What has arrived after the request that is being answered. */
+  /** Pipelined bytes that arrived behind the request being served. */
   readonly #early: Buffer[] = [];
   #earlyBytes = 0;
   #unsentBytes = 0;
   #isPaused = false;
-  /** No further request is served. */
+  /** Whether the connection closes after the current request. */
   #isDraining = false;
   #hasEnded = false;
   #hasHungUp = false;
@@ -142,9 +142,9 @@ export class Http1Connection {
     this.#hasHungUp = true;
     this.#exchange?.emit("hangUp");
     if (this.#exchange === null) this.#end();
-    // A watch without events writes nothing, and would never notice that its client is gone.
+    // Abort a streamed response: an idle watch writes nothing, so it would never notice that its client is gone.
     else if (this.#exchange.isOpenEnded) this.#socket.destroy();
-    // The client may be gone, or may still read.
+    // A half-closed client may still be reading, so allow time for the response.
     else this.#options.closeAfter(REQUEST_MS);
   }
 
@@ -167,9 +167,9 @@ export class Http1Connection {
       return this.#end();
     }
     closeAfter(IDLE_MS);
-    // A client that does not read its answers cannot ask for more.
+    // Backpressure: serve no further request until the socket has accepted this response.
     if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
-    // One request in each turn, however many have arrived together.
+    // Serve one pipelined request per turn of the event loop, so that other work is not starved.
     if (this.#early.length > 0) await new Promise((resolve) => setImmediate(resolve));
     this.#closeExchange();
     this.#serveNext();
@@ -229,7 +229,7 @@ export class Http1Connection {
     this.#end();
   }
 
-  /** Not `destroy`, which a client takes for a failure of the network. */
+  /** Closes the connection gracefully. `destroy` would look like a network failure to the client. */
   #end(): void {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
@@ -263,7 +263,7 @@ function headOf({ status, headers }: Response, more: readonly string[]): Buffer 
   return Buffer.from(`${lines.join("\r\n")}\r\n\r\n`, "latin1");
 }
 
-/** Scripts look for these. node:http has all, but is slow to load. */
+/** The reason phrases that scripts match on. node:http has the full list, but is slow to load. */
 const REASONS: Readonly<Record<number, string>> = {
   200: "OK",
   400: "Bad Request",
@@ -271,10 +271,10 @@ const REASONS: Readonly<Record<number, string>> = {
   503: "Service Unavailable",
 };
 
-/** What takes the pieces of a body: it emits "drain" and "close" as a ByteStream does. */
+/** The destination of a streamed body. It emits "drain" and "close" like a ByteStream. */
 type Receiver = EventEmitter & Pick<ByteStream, "destroyed">;
 
-/** `send` returns false if not all bytes could leave. Resolves when everything was sent or the receiver is gone, and to false if the body has failed. */
+/** Streams a body, and waits for "drain" whenever `send` returns false. Resolves to false only if reading the body fails. */
 export async function sendPieces(
   { body }: Response,
   receiver: Receiver,
@@ -284,7 +284,7 @@ export async function sendPieces(
   const reader = body.getReader();
   let goOn: (() => void) | null = null;
   receiver.on("drain", () => goOn?.());
-  // A body that has failed rejects this, too.
+  // `cancel` rejects if the body has already failed, which is handled below.
   const cancel = (): Promise<void> => reader.cancel().catch(() => {});
   receiver.on("close", () => {
     void cancel();

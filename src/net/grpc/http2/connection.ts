@@ -37,10 +37,10 @@ import { MAX_STREAM_ID, StreamTable } from "./stream-table.ts";
 /** What a client sends first (RFC 9113 §3.4). */
 export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1");
 
-/** What an open stream takes in memory beside its content: its objects, and those of its call. */
+/** The estimated memory overhead of an open stream and its call. */
 const STREAM_BYTES = 1024;
 
-/** The size of an empty gRPC message. Smaller DATA frames are sent to cause work. */
+/** The size of an empty gRPC message. Smaller DATA frames count towards the flood limit. */
 const MIN_DATA_BYTES = 5;
 
 /** How long unsent bytes may take to leave after the connection was closed. */
@@ -49,23 +49,23 @@ const LINGER_MS = 1000;
 export interface ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
-  /** Where the connection waits before it reads or sends much. Default: it never waits. */
+  /** The fair scheduler for large reads and writes. Without it, the connection never yields. */
   readonly turns?: TurnQueue;
-  /** The connection is closed because of what the peer did, or did not. */
+  /** Called when the connection is closed because the peer misbehaved or holds too much memory. */
   readonly onDropped?: (reason: string) => void;
-  /** What the peer may send on a new stream before we allow more. */
+  /** The initial receive window of each stream. */
   readonly streamWindowBytes: number;
-  /** Streams that the peer may have open. */
+  /** The limit on concurrent streams that the peer opens. */
   readonly maxStreams: number;
-  /** Server: a request begins with these headers. Must set `stream.listener` for what follows. */
+  /** Called on a server with the headers of a new request. Must set `stream.listener`. */
   readonly accept?: (stream: Stream, fields: readonly HeaderField[], isLast: boolean) => void;
-  /** The peer's first frame arrived: it is an HTTP/2 endpoint, not just a port that accepts connections. */
+  /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */
   readonly onReady?: () => void;
-  /** A stream has ended: there may be room for another one. */
+  /** Called when a stream has closed, so that another one can be opened. */
   readonly onRoom?: () => void;
-  /** The connection opens no new streams any more. */
+  /** Called when the connection stops accepting new streams. */
   readonly onDraining?: () => void;
-  /** The connection is closed, and so are all its streams. */
+  /** Called after the connection and all its streams have closed. */
   readonly onClose?: (reason: string) => void;
 }
 
@@ -99,7 +99,7 @@ export class Connection implements StreamOwner {
     this.#socket = socket;
     this.#options = options;
     this.#streams = new StreamTable(isClient);
-    // Clients would take ENHANCE_YOUR_CALM for a refusal of their calls, but some may have been processed.
+    // Close with NO_ERROR: clients would read ENHANCE_YOUR_CALM as a refusal, yet some calls may have been processed.
     this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
     this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
@@ -116,7 +116,7 @@ export class Connection implements StreamOwner {
     this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
-      // Within one process, a late handshake only means that the process is short of CPU time.
+      // In-process connections have no handshake timeout: a delay only means that the CPU is busy.
       socket.isInternal === true ? { ...options, handshakeMs: Infinity } : options,
       () => this.outbox.ping(),
       (reason) => this.#end(ERROR.none, reason),
@@ -175,7 +175,7 @@ export class Connection implements StreamOwner {
     this.#end(ERROR.none, reason);
   }
 
-  /** Handles bytes of the peer. The socket's own are handled without a call. */
+  /** Feeds received bytes to the connection. The socket's "data" events are already wired to this method. */
   receive(bytes: Buffer): void {
     this.#liveness.received();
     this.#inbox.receive(bytes);
@@ -199,7 +199,7 @@ export class Connection implements StreamOwner {
     return this.#reader.partialBytes + this.#headers.partialBytes;
   }
 
-  // What streams ask for.
+  // The implementation of StreamOwner.
 
   reset(stream: Stream, code: number, reason: string): void {
     this.outbox.frames.resetStream(stream.id, code);
@@ -219,7 +219,7 @@ export class Connection implements StreamOwner {
     this.memory.add(-stream.heldBytes);
   }
 
-  // What the peer sends.
+  // Handling of incoming frames.
 
   /** Returns where the bytes after the preface begin. */
   #readPreface(bytes: Buffer): number {
@@ -287,7 +287,7 @@ export class Connection implements StreamOwner {
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
       this.#streams.checkUsed(streamId);
-      // The server may have sent it before it knew that the call was cancelled.
+      // Ignore DATA that the server sent before it learned that the call was cancelled.
       if (this.#options.role === "client") return;
     }
     if (stream === undefined || stream.isRemoteEnded) {
@@ -307,7 +307,7 @@ export class Connection implements StreamOwner {
     if (block === null) return;
     const { streamId } = block;
     const isLast = hasFlag(block, FLAG.endStream);
-    // Decoded in every case: later blocks refer to what this one adds to the table.
+    // Decode even if the stream is refused: later header blocks depend on this one's changes to the HPACK table.
     const { fields, byteLength, isValid } = this.#decoder.decode(block.bytes, block.start, block.end);
     const stream = this.#streams.get(streamId) ?? this.#streamOpenedByPeer(streamId);
     if (stream === null) return;
@@ -323,7 +323,7 @@ export class Connection implements StreamOwner {
     this.#closeIfComplete(stream);
   }
 
-  /** Returns null for an answer to a call that was cancelled. */
+  /** Accepts a new stream on a server. On a client, returns null: the headers belong to a cancelled call. */
   #streamOpenedByPeer(streamId: number): Stream | null {
     if (this.#options.role === "client") {
       this.#streams.checkUsed(streamId);
@@ -400,7 +400,7 @@ export class Connection implements StreamOwner {
       return this.outbox.growWindow(increment, this.#streams);
     }
     const stream = this.#streams.get(streamId);
-    // The peer may have sent it before it knew that the stream was over.
+    // Ignore a WINDOW_UPDATE that the peer sent before it learned that the stream was closed.
     if (stream === undefined) return this.#streams.checkUsed(streamId);
     if (increment === 0) throw new StreamError(ERROR.protocol, "WINDOW_UPDATE of 0");
     stream.sendWindowBytes += increment;
@@ -409,7 +409,7 @@ export class Connection implements StreamOwner {
     if (stream.queue.length > 0) this.outbox.ready(stream);
   }
 
-  // Streams and the connection begin and end.
+  // Setup and teardown of streams and of the connection.
 
   #sendPreface(isClient: boolean): void {
     const { frames } = this.outbox;
@@ -430,7 +430,7 @@ export class Connection implements StreamOwner {
     return stream;
   }
 
-  /** Answers a mistake of the peer. */
+  /** Sends RST_STREAM in response to a stream error. */
   #resetStream(streamId: number, { code, message }: StreamError): void {
     this.#flood.count();
     const stream = this.#streams.get(streamId);
@@ -477,7 +477,7 @@ export class Connection implements StreamOwner {
     this.#end(code, reason);
   }
 
-  /** `code` is sent to the peer; null: the peer is not there any more. */
+  /** Closes the connection, with `code` in a GOAWAY frame. `code` is null if the peer is already gone. */
   #end(code: number | null, reason: string): void {
     if (this.#isClosed) return;
     this.#isClosed = true;

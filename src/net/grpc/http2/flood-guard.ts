@@ -7,7 +7,7 @@ import { ConnectionError, ERROR } from "./frame.ts";
 const BURST = 10_000;
 const PER_SECOND = 10_000;
 
-/** Useless frames that one answer excuses. grpc-go sends a PING and a window update with most of what it receives. */
+/** The flood credit, in frames, that each useful send earns. grpc-go answers most data with a PING and a WINDOW_UPDATE. */
 const FORGIVEN = 4;
 
 /** Visiting this many streams takes about as long as handling a useless frame. */
@@ -46,7 +46,7 @@ export class FloodGuard {
     this.count(streams / VISITS_PER_FRAME);
   }
 
-  /** Something useful was done, and excuses some useless frames. */
+  /** Lowers the flood count after the connection has made real progress. */
   forgive(): void {
     this.#count = Math.max(0, this.#count - FORGIVEN);
   }

@@ -4,7 +4,7 @@ import { RecordReader } from "./record-reader.ts";
 const ANSWERS_HTTP1 =
   "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
 
-/** Holds a few hundred small calls. */
+/** Roughly the most that one `readSome` parses: a few hundred small calls. */
 const SLICE_BYTES = 32 * 1024;
 
 /** Cuts the bytes of a connection into frames. */
@@ -16,7 +16,10 @@ export class FrameReader extends RecordReader {
     this.#onFrame = onFrame;
   }
 
-  /** Reads some frames from `start` on, and returns where it has stopped: between two, because a partial one must be copied. */
+  /**
+   * Parses frames from `start` on, and returns where it stopped. Prefers a frame boundary, since a partial frame must
+   * be copied.
+   */
   readSome(bytes: Buffer, start: number): number {
     let end = bytes.length;
     if (end - start > SLICE_BYTES) {

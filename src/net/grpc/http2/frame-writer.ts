@@ -3,13 +3,13 @@ import { part } from "../../../base/part.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
-/** Room for the answers to a few small calls. Larger buffers take measurably longer to allocate. */
+/** The smallest write buffer, enough for a few small responses. Larger ones take measurably longer to allocate. */
 const MIN_CAPACITY_BYTES = 256;
 
-/** An idle connection keeps no buffer. */
+/** The shared buffer of idle connections, so that they hold no memory. */
 const EMPTY = Buffer.alloc(0);
 
-/** Buffers that wait for the next write. New ones would miss the CPU's cache, and keep the garbage collector busy. */
+/** A pool of reusable write buffers. Fresh ones would miss the CPU cache and add garbage collection work. */
 interface Pool {
   readonly byteLength: number;
   readonly maxCount: number;
@@ -26,11 +26,11 @@ function poolFor(byteLength: number): Pool {
 /** Gathers the frames that a connection sends in one write. */
 export class FrameWriter {
   #bytes: Buffer = EMPTY;
-  /** Where `#bytes` is from; null: it is new. */
+  /** The pool that `#bytes` came from, or null if it was allocated directly. */
   #pool: Pool | null = null;
   #length = 0;
 
-  /** Bytes that wait for `take`. */
+  /** The number of buffered bytes. */
   get length(): number {
     return this.#length;
   }
@@ -57,7 +57,7 @@ export class FrameWriter {
     return isSent;
   }
 
-  /** Makes room for what follows, so that it is not copied again whenever the buffer grows. */
+  /** Reserves capacity for `byteLength` more bytes, to avoid repeated copies as the buffer grows. */
   reserve(byteLength: number): void {
     this.#length = this.#grow(byteLength);
   }
@@ -139,7 +139,7 @@ export class FrameWriter {
     this.#bytes.writeUInt32BE(value, at);
   }
 
-  /** Returns where the payload begins. */
+  /** Appends a frame header and space for the payload. Returns the payload's offset. */
   #header(type: number, flags: number, streamId: number, payloadBytes: number): number {
     const at = this.#grow(FRAME_HEADER_BYTES + payloadBytes);
     const bytes = this.#bytes;
@@ -149,7 +149,7 @@ export class FrameWriter {
     return at + FRAME_HEADER_BYTES;
   }
 
-  /** Returns where `byteLength` more bytes begin. */
+  /** Extends the buffer by `byteLength` bytes, and returns their offset. */
   #grow(byteLength: number): number {
     const at = this.#length;
     this.#length += byteLength;

@@ -7,7 +7,7 @@
 
 export const FRAME_HEADER_BYTES = 9;
 
-/** The payload that every endpoint must accept. We never allow peers more. */
+/** The frame payload size that every endpoint must accept. RaftKV never advertises a larger one. */
 export const DEFAULT_MAX_FRAME_BYTES = 16_384;
 
 export const FRAME = {
@@ -26,7 +26,7 @@ export const FRAME = {
 /** `endStream` is for DATA and HEADERS, `ack` for SETTINGS and PING. */
 export const FLAG = { endStream: 0x1, ack: 0x1, endHeaders: 0x4, padded: 0x8, priority: 0x20 } as const;
 
-/** RFC 9113 §7. */
+/** HTTP/2 error codes (RFC 9113 §7). */
 export const ERROR = {
   none: 0,
   protocol: 1,
@@ -70,7 +70,7 @@ export class StreamError extends Error {
 export class Frame {
   readonly type: number;
   readonly flags: number;
-  /** 0: the frame concerns the whole connection. */
+  /** The stream id, or 0 for a frame that concerns the whole connection. */
   readonly streamId: number;
   readonly bytes: Buffer;
   readonly start: number;
@@ -89,7 +89,7 @@ export class Frame {
     return this.end - this.start;
   }
 
-  /** Creating this view takes about as long as finding the frame: what happens in every call uses the positions. */
+  /** A view of the payload. Hot paths use `start` and `end` instead, because a view costs as much as parsing the frame. */
   get payload(): Buffer {
     return this.bytes.subarray(this.start, this.end);
   }

@@ -1,6 +1,6 @@
 import { ConnectionError, ERROR, FLAG, FRAME, hasFlag, withoutPriority, type Frame } from "./frame.ts";
 
-/** The headers of one request, compressed and uncompressed. gRPC implementations in C accept as much by default. */
+/** The size limit on a request's headers, compressed or not. It matches the default of gRPC's C core. */
 export const MAX_HEADER_BYTES = 16 * 1024;
 
 /** Joins a HEADERS frame and the CONTINUATION frames that follow it (RFC 9113 §4.3). */
@@ -28,7 +28,7 @@ export class HeaderCollector {
       this.#partial = null;
       return block;
     }
-    // Copied: the payload is a part of what the socket delivered.
+    // Copy the fragment, because it is a view of the socket's read buffer.
     this.#partial = block.with(Buffer.from(block.payload));
     return null;
   }

@@ -6,8 +6,8 @@ import type { MemoryAccount } from "./memory-budget.ts";
 export type ReadSome = (bytes: Buffer, start: number) => number;
 
 /**
- * Reads what arrives on a connection when it is its turn. A socket delivers up to half a megabyte at once, which can be 10,000
- * calls. The first part never waits, so neither does a client that sends little.
+ * Parses a connection's incoming bytes in slices, so that it cannot starve other connections. A socket delivers up to
+ * half a megabyte at once, which can be 10,000 calls. The first slice is parsed at once, so a light client never waits.
  */
 export class Inbox implements Task {
   readonly #socket: ByteStream;
@@ -15,7 +15,7 @@ export class Inbox implements Task {
   readonly #memory: MemoryAccount;
   readonly #readSome: ReadSome;
   readonly #unread: Buffer[] = [];
-  /** Where to go on in the first of `#unread`. */
+  /** The read offset in the first buffer of `#unread`. */
   #start = 0;
   #isPaused = false;
 

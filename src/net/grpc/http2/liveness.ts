@@ -33,7 +33,7 @@ export class Liveness {
     this.#isPinged = false;
   }
 
-  /** The first frame has arrived. */
+  /** Replaces the handshake timeout with keepalive checks, once the first frame has arrived. */
   handshakeDone(): void {
     clearTimeout(this.#timer);
     this.#timer = setInterval(() => this.#check(), this.#silenceMs);
@@ -45,7 +45,7 @@ export class Liveness {
 
   #check(): void {
     if (performance.now() - this.#receivedAtMs < this.#silenceMs) return;
-    // Without a PING before, this process may have been stopped itself.
+    // Give up only after an unanswered PING: silence alone may mean that this process was paused.
     if (this.#isPinged) return this.#giveUp("the peer is silent");
     this.#isPinged = true;
     this.#ping();

@@ -6,22 +6,22 @@ const MEBIBYTE = 1024 * 1024;
 const PATIENCE_MS = 500;
 
 /**
- * Limits the memory that the peers of a server can make it hold. A call claims room three times, and waits until there is some:
- * before a large request arrives, before it is served, and before a large answer is produced.
+ * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
+ * free: before a large request arrives, before it is served, and before a large response is produced.
  *
- * What no claim covers is counted, too: headers, small messages, and answers that exist already. Only that can fill the budget,
- * and only then are connections closed.
+ * Unreserved memory is counted too: headers, small messages, and responses that already exist. Only this memory can
+ * exhaust the budget, and only then are connections closed.
  */
 export class MemoryBudget {
   /**
-   * Without this, clients send all their messages together, a part of each in turn. 60 writes of 1 MiB would be complete at the same
-   * moment, and keep a leader so busy that it is deposed.
+   * Memory for large requests in transit. Without this limit, clients interleave all their messages: 60 writes of 1 MiB
+   * would complete at the same moment, and keep a leader so busy that it is deposed.
    */
   readonly arriving: MemorySemaphore;
-  /** A light client waits for the writes in here, so more would only add to its wait. */
+  /** Memory for requests being served. It is kept small, because a light client's write queues behind all of them. */
   readonly serving = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
   readonly leaving: MemorySemaphore;
-  /** For what compressed requests become. No window limits that. */
+  /** Memory for decompressed requests, whose size flow control does not bound. */
   readonly inflating = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     shareBytes: 4 * MEBIBYTE,
@@ -55,7 +55,7 @@ export class MemoryBudget {
     return this.#heldBytes;
   }
 
-  /** Whether clients should send as little as possible without asking. */
+  /** Whether over an eighth of the budget is in use, so that clients should get minimal flow-control windows. */
   get isTight(): boolean {
     return 8 * this.#heldBytes > this.maxBytes;
   }
@@ -67,7 +67,7 @@ export class MemoryBudget {
     return account;
   }
 
-  /** Only for MemoryAccount. */
+  /** Adjusts the total by `bytes`. Only MemoryAccount calls this. */
   add(bytes: number): void {
     this.#heldBytes += bytes;
     if (this.#isShort) this.#relieve();
@@ -77,14 +77,14 @@ export class MemoryBudget {
     this.#watch();
     if (this.#heldBytes <= this.maxBytes || this.#isCheckDue) return;
     this.#isCheckDue = true;
-    // Not at once: the connection that is over the limit may be in the middle of handling a frame.
+    // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
     queueMicrotask(() => {
       this.#isCheckDue = false;
       this.#closeLargest([...this.#accounts], this.maxBytes, "its connection holds most of it");
     });
   }
 
-  /** Only for MemoryAccount. */
+  /** Releases everything that a closed account holds. Only MemoryAccount calls this. */
   remove(account: MemoryAccount): void {
     if (this.#accounts.delete(account)) this.#heldBytes -= account.heldBytes;
   }
@@ -93,7 +93,7 @@ export class MemoryBudget {
     return 4 * this.#heldBytes > this.maxBytes;
   }
 
-  /** While memory is short, closes connections that read nothing of much that waits for them. */
+  /** While memory is short, closes connections that have a large backlog of responses and read nothing for `stallMs`. */
   #watch(): void {
     if (this.#isWatching) return;
     this.#isWatching = true;
@@ -118,7 +118,7 @@ export class MemoryBudget {
   }
 }
 
-/** What one connection holds. */
+/** Tracks the memory held by one connection. */
 export class MemoryAccount {
   readonly closeConnection: (reason: string) => void;
   readonly budget: MemoryBudget;
@@ -126,9 +126,9 @@ export class MemoryAccount {
   readonly serving: Share;
   readonly leaving: Share;
   readonly inflating: Share;
-  /** The connection waits neither for its turn nor for other connections' memory. */
+  /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
   isUrgent = false;
-  /** Set whenever the peer has taken something. */
+  /** Whether the peer has read any data since the last stall check began. */
   hasRead = false;
   /** The part of `heldBytes` that waits for the peer. */
   unsentBytes = 0;
@@ -148,14 +148,14 @@ export class MemoryAccount {
     return this.#heldBytes;
   }
 
-  /** Holds `bytes` more, or less if below 0. */
+  /** Charges `bytes` to this account, or releases them if negative. */
   add(bytes: number): void {
     if (!this.#isOpen) return;
     this.#heldBytes += bytes;
     this.budget.add(bytes);
   }
 
-  /** Like `add`, for what a socket could not take. */
+  /** Charges bytes that are buffered because the socket is full, or releases them if negative. */
   addUnsent(bytes: number): void {
     this.unsentBytes += bytes;
     if (bytes < 0) this.hasRead = true;

@@ -1,34 +1,39 @@
 import { remove } from "../../../base/remove.ts";
 
-/** A client that has claimed no more than this does not wait for those that have claimed much. */
+/** A client whose reservations total at most this is "light", and bypasses the queue of waiting clients. */
 const LIGHT_BYTES = 64 * 1024;
 
-/** How far light clients may overfill a room. */
+/** The factor by which light clients may exceed the semaphore's `totalBytes`. */
 const OVERFILL = 1.5;
 
 export interface SemaphoreLimits {
-  /** While less is claimed, one more claim of any size is granted. */
+  /** The soft limit for all clients together. Below it, one more reservation of any size is granted. */
   readonly totalBytes: number;
-  /** The same for one client. */
+  /** The soft limit for each client. */
   readonly shareBytes: number;
   /**
-   * For claims that last as long as a client likes. After one or two such periods, they count only in the client's share, so
-   * that it delays only itself.
+   * A timeout for reservations whose duration the client controls. After one or two such periods, a reservation becomes
+   * private: it counts only against its client's limit, so a slow client delays only itself.
    */
   readonly patienceMs?: number;
 }
 
-/** Memory for one purpose, which clients claim before it is used. When it is full they wait, and get what becomes free in turns. */
+/**
+ * A fair semaphore of bytes. Clients reserve memory before they use it, and waiting clients are served round-robin.
+ *
+ * Example: the limits are 8 MiB in total and 4 MiB per client, and A and B hold 4 MiB each. C waits for 1 MiB until one
+ * of them releases memory. D gets 10 KiB at once, because it is a light client.
+ */
 export class MemorySemaphore {
   readonly limits: SemaphoreLimits;
-  /** Of the claims that count only in their shares. */
+  /** The bytes of private reservations, which count against their client's limit but not against the total. */
   privateBytes = 0;
-  /** The fields and methods from here on are only for Share and Claim. */
+  /** The bytes reserved against `totalBytes`. This member and the following ones are internal to this file. */
   claimedBytes = 0;
   waitingClaims = 0;
-  /** The granted claims, if there is a limit to patience. */
+  /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
   readonly watched: Claim[] = [];
-  /** The shares that wait only for other shares. The first is next. */
+  /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
   readonly due: Share[] = [];
   #isGranting = false;
   #isWatching = false;
@@ -38,14 +43,14 @@ export class MemorySemaphore {
   }
 
   grantWaiting(): void {
-    // Whoever gets a claim may release another one.
+    // Guard against re-entry: the callback of a grant may release another reservation.
     if (this.#isGranting) return;
     this.#isGranting = true;
     while (this.due.length > 0 && this.claimedBytes < this.limits.totalBytes) this.due.shift()?.grantNext();
     this.#isGranting = false;
   }
 
-  /** Looks for claims that last too long, while others wait. */
+  /** Periodically checks granted reservations for timeouts, as long as others are waiting. */
   watch(): void {
     const { patienceMs } = this.limits;
     if (patienceMs === undefined || this.#isWatching || this.waitingClaims === 0) return;
@@ -58,10 +63,10 @@ export class MemorySemaphore {
   }
 }
 
-/** What one client has of a room. Its claims are granted in order. */
+/** One client's share of a MemorySemaphore. Its reservations are granted in FIFO order. */
 export class Share {
   readonly room: MemorySemaphore;
-  /** Only Claim changes it. */
+  /** The bytes granted to this client. Only its reservations update this. */
   claimedBytes = 0;
   readonly #waiting: Claim[] = [];
   #isDue = false;
@@ -70,7 +75,7 @@ export class Share {
     this.room = room;
   }
 
-  /** `onGranted` is called only if the claim that is returned has to wait. */
+  /** Reserves `bytes`. `onGranted` is called only if the reservation is not granted immediately. */
   claim(bytes: number, onGranted: () => void): Claim {
     const claim = new Claim(this, bytes);
     const { claimedBytes, due, limits } = this.room;
@@ -91,7 +96,7 @@ export class Share {
     return this.#waiting.length > 0;
   }
 
-  /** Grants waiting claims out of turn, as private ones, while `mayGrant` returns true. */
+  /** Grants waiting reservations beyond the limits while `mayGrant` returns true. They do not count against the total. */
   overdraw(mayGrant: () => boolean): void {
     while (this.isWaiting && mayGrant()) {
       const claim = this.#waiting.shift();
@@ -100,14 +105,14 @@ export class Share {
     }
   }
 
-  /** Only for MemorySemaphore: it is the turn of this share. */
+  /** Grants this client's oldest waiting reservation. Only MemorySemaphore calls this. */
   grantNext(): void {
     this.#isDue = false;
     if (this.#hasRoom) this.#waiting.shift()?.grant();
     this.#line();
   }
 
-  /** Only for Claim: there may be room for others. */
+  /** Wakes waiters after one of this client's reservations was resized or released. */
   changed(): void {
     this.#line();
     this.room.grantWaiting();
@@ -126,11 +131,14 @@ export class Share {
 }
 
 export class Claim {
-  /** Asked while others wait. If true, the claim is released: the client ignores this call, and may wait for its others. */
+  /**
+   * Polled while others wait. If it returns true, the reservation is released: the client is not reading this call, and
+   * may be waiting for its other calls.
+   */
   isStalled: (() => boolean) | null = null;
   readonly #share: Share;
   #bytes: number;
-  /** "private": it counts in its share, but not in the room. */
+  /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
   #isOld = false;
@@ -148,7 +156,7 @@ export class Claim {
     return this.#state === "released";
   }
 
-  /** Corrects the size, also if there is no room for that. */
+  /** Changes the reserved size, even if that exceeds the limits. */
   resize(bytes: number): void {
     this.#count(bytes - this.#bytes);
     this.#bytes = bytes;
@@ -159,7 +167,7 @@ export class Claim {
     if (bytes > this.#bytes) this.resize(bytes);
   }
 
-  /** From now on it is up to the client how long the claim lasts, so other clients do not wait for it. */
+  /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
   makePrivate(): void {
     if (this.#state !== "granted") return;
     this.#share.room.claimedBytes -= this.#bytes;
@@ -168,7 +176,7 @@ export class Claim {
     this.#share.changed();
   }
 
-  /** Gives the room back, or stops waiting for it. */
+  /** Releases the memory, or cancels the wait for it. */
   release(): void {
     if (this.isReleased) return;
     const { room } = this.#share;
@@ -179,13 +187,13 @@ export class Claim {
     this.#share.changed();
   }
 
-  /** Only for Share. */
+  /** Marks the reservation as waiting. Only its `Share` calls this. */
   wait(onGranted: () => void): void {
     this.#onGranted = onGranted;
     this.#share.room.waitingClaims += 1;
   }
 
-  /** Only for Share. */
+  /** Grants the reservation and notifies its waiter. Only its `Share` calls this. */
   grant(): void {
     if (this.isReleased) return;
     const { room } = this.#share;
@@ -195,7 +203,7 @@ export class Claim {
     this.#stopWaiting()?.();
   }
 
-  /** Only for MemorySemaphore. */
+  /** Runs once per timeout period: releases a stalled reservation, and makes an old one private. */
   age(): void {
     if (this.isStalled?.() === true) this.release();
     else if (this.#isOld) this.makePrivate();

@@ -1,7 +1,7 @@
 /**
  * The sending half of a connection. Frames are gathered and leave in about one write per turn of the event loop: a write and
  * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
- * peer's windows (RFC 9113 §5.2) and the socket have room for them.
+ * peer's windows (RFC 9113 §5.2) and the socket accept them.
  */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -16,24 +16,25 @@ import { Pacer, type PaceListener } from "./pacer.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
 
-/** Data for one write. More would only wait in memory for the socket, and delay other connections. */
+/** The limit on data per socket write. More would only wait in memory, and delay other connections. */
 const MAX_WRITE_BYTES = 256 * 1024;
 
-/** Data for one write that does not wait for the connection's turn. */
+/** The data per write that a connection may send without waiting for the fair scheduler. */
 const PROMPT_BYTES = 16 * 1024;
 
-/** What is claimed for a piece whose size is not known yet. */
+/** The memory reserved for a response chunk whose size is not known yet. */
 const PIECE_BYTES = 256 * 1024;
 
 /** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
 const MAX_TURN_BYTES = 64 * 1024;
 
-/** How long an answer to a PING waits. Clients that check whether a connection is alive wait for seconds. */
+/** How long a PING acknowledgement is delayed. This is harmless, because keepalive timeouts are seconds long. */
 const PING_DELAY_MS = 25;
 
 /**
- * With this PING, grpc-go measures whether its windows limit a transfer. They do not while less than half of a window is sent in
- * PING_DELAY_MS, so the answer then waits longer. Each answer wakes the process twice: for its timer, and for the next PING.
+ * The payload of grpc-go's BDP probe. Its acknowledgement is delayed further if less than half a window was sent in
+ * PING_DELAY_MS, since the window is then no bottleneck. Each acknowledgement costs two wake-ups: its timer, and the
+ * next PING.
  */
 const BANDWIDTH_PING = Buffer.from([2, 4, 16, 16, 9, 14, 7, 7]);
 const BANDWIDTH_PING_DELAY_MS = 100;
@@ -46,10 +47,10 @@ const PING_PAYLOAD = Buffer.alloc(8);
  */
 const MAX_UNREAD_BYTES = 256 * 1024;
 
-/** So many bytes of small answers are worth a write of their own, when the next answer is for another connection. */
+/** A connection with this many buffered bytes is flushed early when the next response is for another connection. */
 const EARLY_WRITE_BYTES = 1024;
 
-/** Of the connection that was answered last in this turn of the event loop. */
+/** The early flush of the connection that sent last in this turn of the event loop. */
 let writeLastAnswers: (() => void) | null = null;
 
 /** The writes that are due, in their order. */
@@ -78,18 +79,18 @@ export function flushAfterImmediates(): void {
 }
 
 export interface OutboxListener {
-  /** The last frame of the stream has been written. */
+  /** Called when the stream's last frame has been written. */
   ended(stream: Stream): void;
-  /** A whole message, or a good part of a large one, was sent. */
+  /** Called when a whole message, or a substantial part of a large one, has been sent. */
   progressed(): void;
-  /** The peer makes us answer, but does not read the answers. */
+  /** Called when too many control frames have piled up for a peer that does not read. */
   overflowed(): void;
 }
 
 export class Outbox implements Task {
-  /** What leaves with the next write. Control frames are written here directly, followed by `flushSoon`. */
+  /** The frames for the next socket write. Control frames are added here directly, followed by `flushSoon`. */
   readonly frames = new FrameWriter();
-  /** null: data leaves as fast as the socket takes it. */
+  /** Limits the data in flight. If null, data is sent as fast as the socket accepts it. */
   pacer: Pacer | null = null;
 
   readonly #socket: ByteStream;
@@ -105,15 +106,15 @@ export class Outbox implements Task {
   readonly #writeEarly = (): void => {
     if (this.frames.length >= EARLY_WRITE_BYTES) this.#writeFrames();
   };
-  /** What all streams together may send. */
+  /** The connection-level send window. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
   #isSending = false;
   #isFlushDue = false;
   /** The payload of the PING that is not answered yet. */
   #ping: Buffer | null = null;
-  /** The data that was sent since that PING arrived. */
+  /** The data bytes sent since the unacknowledged PING arrived. */
   #bytesSincePing = 0;
-  /** For each PING that the peer has not answered, oldest first. */
+  /** One callback for each PING that the peer has not acknowledged, oldest first. */
   readonly #pingCallbacks: (() => void)[] = [];
   /** Data that was encoded or sent since the last write. */
   #writeBytes = 0;
@@ -141,7 +142,7 @@ export class Outbox implements Task {
     });
   }
 
-  /** From now on, messages leave one after the other, and large ones as fast as the peer reads them. */
+  /** Enables pacing: messages are sent strictly in order, and large ones only as fast as the peer reads them. */
   pace(listener: PaceListener): void {
     this.pacer = new Pacer(
       {
@@ -164,7 +165,7 @@ export class Outbox implements Task {
     if (isLast) this.#listener.ended(stream);
   }
 
-  /** Whether a small frame can be gathered now: nothing waits before it, and the write has room. */
+  /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
   get isFree(): boolean {
     return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < PROMPT_BYTES;
   }
@@ -181,32 +182,32 @@ export class Outbox implements Task {
     this.pacer?.sent(byteLength, true);
     this.frames.data(stream.id, head, rest);
     this.#gathered(stream, byteLength, true);
-    // The other client can read its answers while the rest of this turn's are made.
+    // Flush the previous connection, so that its client can read while the remaining responses are produced.
     if (writeLastAnswers !== this.#writeEarly) writeLastAnswers?.();
     writeLastAnswers = this.#writeEarly;
     return true;
   }
 
-  /** The stream has a new entry in its queue, or a larger window. */
+  /** Schedules a stream that has new data or a larger window. */
   ready(stream: Stream): void {
     this.#addReady(stream);
     this.send();
   }
 
-  /** Adds to the connection's window. Visiting 1,000 streams for each of 40,000 updates stopped a server for 3 s. */
+  /** Grows the connection's window. Scans the streams only if it was exhausted, or a flood of updates would stall the server. */
   growWindow(increment: number, streams: Iterable<Stream>): void {
     const wasEmpty = this.#windowBytes === 0;
     this.#windowBytes = grownWindow(this.#windowBytes, increment);
     if (wasEmpty) this.allReady(streams);
   }
 
-  /** A window has grown for every stream. */
+  /** Schedules every stream that has queued data, after a window has grown. */
   allReady(streams: Iterable<Stream>): void {
     for (const stream of streams) if (stream.queue.length > 0) this.#addReady(stream);
     this.send();
   }
 
-  /** It is the turn of this connection. The write is a part of it, so that its time counts. */
+  /** Runs this connection's slot in the fair scheduler. Includes the socket write, so that its time is accounted for. */
   run(): void {
     this.#turn = "own";
     this.send();
@@ -216,16 +217,16 @@ export class Outbox implements Task {
 
   /** Gathers frames of the ready streams in turn, as much as one write may have. */
   send(): void {
-    // Listeners that add to a queue meanwhile need no second loop.
+    // Guard against re-entry: the running loop also sends what listeners enqueue.
     if (this.#isSending) return;
     this.#isSending = true;
-    // A stream that could go on is added again, and so comes after the others.
+    // Round-robin: a stream with more to send goes to the back of the queue.
     while (this.#ready.length > 0 && !this.#isFull && (this.#writeBytes < PROMPT_BYTES || this.#takeTime())) {
       const stream = this.#ready.shift();
       if (stream === undefined) break;
       stream.isReady = false;
       if (!this.#sendSome(stream)) continue;
-      // A follower refuses entries that overtake earlier ones.
+      // Paced streams stay at the front, because a follower rejects log entries that overtake earlier ones.
       if (this.pacer === null) this.#addReady(stream);
       else this.#addFirst(stream);
     }
@@ -304,7 +305,7 @@ export class Outbox implements Task {
     );
   }
 
-  /** Returns whether the connection may do much work now. If not, `run` follows. */
+  /** Returns whether the connection may do heavy work now. Otherwise queues it in the scheduler, which later calls `run`. */
   #takeTime(): boolean {
     if (this.#turns === null || this.#turn === "own" || this.#memory.isUrgent || this.#turns.hasTime)
       return true;
@@ -313,16 +314,20 @@ export class Outbox implements Task {
     return false;
   }
 
-  /** Ends the turn of this connection, because an empty piece says that the next one is slow to make. `run` follows. */
+  /** Yields to the scheduler, which later calls `run`. A producer requests this with an empty chunk when its work is slow. */
   #pause(stream: Stream, turns: TurnQueue): void {
     this.#addReady(stream);
     if (this.#turn !== "awaited") turns.add(this, this);
     this.#turn = "awaited";
   }
 
-  /** Returns whether the stream may make its next piece. If not, it becomes ready when it may. */
+  /**
+   * Acquires memory and CPU time for the stream's next chunk. If it returns false, the stream is rescheduled once it
+   * has them.
+   */
   #takeRoom(stream: Stream, { nextPiece, unmadeBytes, hasBegun }: OutgoingData): boolean {
-    // A stream that has stalled goes on without room: its peer may finish this message before it reads those that have some.
+    // A partly sent message needs no new reservation. Waiting could deadlock with a peer that reads one message at a
+    // time.
     if (!hasBegun) {
       const bytes = nextPiece === null ? PIECE_BYTES : Math.min(PIECE_BYTES, unmadeBytes);
       const claim = stream.claimDeparture(bytes, () => {
@@ -336,7 +341,7 @@ export class Outbox implements Task {
     return false;
   }
 
-  /** Lets a stream have its turn. Returns false if it has nothing more to send, or waits for a window. */
+  /** Sends about MAX_TURN_BYTES of a stream. Returns false if it has nothing more to send, or is blocked. */
   #sendSome(stream: Stream): boolean {
     for (let turnBytes = 0; turnBytes < MAX_TURN_BYTES;) {
       const next = stream.queue[0];
@@ -394,7 +399,7 @@ export class Outbox implements Task {
     return byteLength;
   }
 
-  /** Counts a DATA frame. `isComplete`: it ends a message or a piece. */
+  /** Accounts for a buffered DATA frame. `isComplete` says that it ends a message or a chunk. */
   #gathered(stream: Stream, byteLength: number, isComplete: boolean): void {
     this.flushSoon();
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
@@ -408,7 +413,7 @@ export class Outbox implements Task {
     this.#listener.progressed();
   }
 
-  /** Lets the next write take as much of `restBytes` as it can without being copied on the way. */
+  /** Preallocates the write buffer for as much of `restBytes` as the next write can carry. */
   #reserve(stream: Stream, restBytes: number): void {
     const bytes = Math.min(
       restBytes,
@@ -420,8 +425,8 @@ export class Outbox implements Task {
   }
 
   /**
-   * A piece has left. The stream keeps its room until the last one has: otherwise all streams would begin their messages, and a peer
-   * that takes one at a time might wait for one that has no room.
+   * Advances past a sent chunk. The stream keeps its memory reservation until the last chunk. Otherwise all streams
+   * would start their messages, and a peer that reads one at a time could wait for a stream that has no memory.
    */
   #sent(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.holdUnsent(-byteLength);

@@ -1,21 +1,26 @@
 /**
- * Sends large messages no faster than the peer reads them, and knows whether it does. The socket tells neither: the kernel takes
- * megabytes at once, and TCP fills the queue of a narrow link, in which heartbeats of other connections then wait for seconds.
+ * Sends large messages no faster than the peer reads them, and detects whether it reads at all. The socket reveals
+ * neither: the kernel buffers megabytes, and TCP fills the queue of a slow link, where other connections' heartbeats
+ * then wait for seconds.
  *
- * A large message leaves in bursts, each followed by a PING. Every HTTP/2 peer answers a PING when it has read all bytes before it.
+ * A large message is sent in bursts, each followed by a PING. An HTTP/2 peer acknowledges a PING once it has read all
+ * earlier bytes.
  *
- *   DATA DATA ... DATA PING -------------------> answer
+ *   DATA DATA ... DATA PING -------------------> ack
  *   |<---- BURST_MS ----->|<---- round trip ---->|
  *
- * The answers give the rate of the link. The window limits the bytes in flight to what it carries in a round trip plus BURST_MS. The
- * round trip is measured by a probe: a PING while nothing is in flight.
+ * The acks give the bandwidth. The window limits the bytes in flight to what the link carries in a round trip plus
+ * BURST_MS. The round-trip time is measured by a probe: a PING while nothing is in flight.
  *
- * When answers suddenly come late, the link has become either narrow or long. The window shrinks in both cases, and probes follow as
- * soon as it is small. If two of them are as late, the link is long, and the window is restored. On a link that stays the limit, probes
- * are PROBE_MS apart. They wait behind other connections there, and frequent ones would let senders take each other's queues for the
- * round trip.
+ * Example: at 1 MB/s with a round trip of 20 ms, the window settles at 60 KB and a burst at 40 KB, so a heartbeat waits
+ * about 40 ms.
  *
- * Small messages leave without PINGs, as long as few of them may be unread.
+ * When acks suddenly come late, either the bandwidth has dropped or the latency has risen. The window shrinks in both
+ * cases, and probes follow as soon as it is small. If two probes are just as late, the cause is latency, and the window
+ * is restored. On a saturated link, probes are PROBE_MS apart, because frequent ones would mistake other senders'
+ * queues for latency.
+ *
+ * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
 
 /** How long a burst should occupy the link. Heartbeats wait about as long. */
@@ -26,19 +31,19 @@ const FIRST_WINDOW_BYTES = 8 * 1024;
 /** After a pause of this length, the link may have changed, and is measured again. */
 const IDLE_MS = 1000;
 
-/** How long a round trip that was measured counts while the link is the limit. */
+/** How long a measured round-trip time stays valid before the next probe. */
 const PROBE_MS = 2000;
 
-/** An answer is late if it takes this much longer than 1.25 round trips. On a long link, probing for less costs more than it saves. */
+/** A PING ack is late if it takes this much longer than 1.25 round trips. Reacting to less would cause needless probes. */
 const LATE_MS = 0.75 * BURST_MS;
 
-/** While the window allows this rate, a late answer causes no probe. A busy peer answers late again and again, and data waits for a probe. */
+/** While the window allows this rate, a late ack triggers no probe. A busy peer is often late, and each probe holds up data. */
 const AMPLE_BYTES_PER_MS = 2500;
 
 /** Messages leave without PINGs while those in flight have up to half the window, and up to this size. */
 const MAX_UNPACED_BYTES = 32 * 1024;
 
-/** A large burst has a PING after so many bytes, so that progress shows if the link has just become narrow. */
+/** The interval of extra PINGs within a large burst, so that progress stays visible if the bandwidth suddenly drops. */
 const STEP_BYTES = 64 * 1024;
 
 /** The lowest rate that counts as progress: four followers share 1 Mbit/s. */
@@ -50,7 +55,7 @@ const SLOW_MS = 2000;
 
 /** What a client learns about its link, over all its connections. */
 export interface PaceListener {
-  /** The peer has read more of a large message. */
+  /** Called when the peer has read more of a large message. */
   progressed?(): void;
   /** Called again and again while the link is slow. */
   slow(bytesPerSecond: number): void;
@@ -60,24 +65,24 @@ export interface PaceListener {
 export interface PacedLink {
   /** Calls `onAnswer` when the peer has read all earlier frames. */
   ping(onAnswer?: () => void): void;
-  /** The pacer may have room again. */
+  /** Resumes sending, because the pacer's window may have opened. */
   resume(): void;
 }
 
 interface Burst {
-  /** `sentBytes` before it. */
+  /** The pacer's `sentBytes` when the burst began. */
   readonly start: number;
   readonly maxBytes: number;
   readonly beganAtMs: number;
 }
 
-/** Begins with a late answer after a time without any, or with a very late one. */
+/** An episode of late PING acks. It begins with the first late ack after a timely period, or with a very late one. */
 interface SuddenDelay {
-  /** Of the last late answer. */
+  /** The latency of the most recent late ack. */
   ms: number;
-  /** Before the first one. */
+  /** The window before the episode, which is restored if the cause turns out to be latency. */
   readonly windowBytes: number;
-  /** How many probes have taken as long. */
+  /** The number of probes that were about as slow as `ms`. */
   probes: number;
 }
 
@@ -97,20 +102,26 @@ export class Pacer {
   #judgedAtMs = -Infinity;
   #usedAtMs = -Infinity;
   #windowBytes = FIRST_WINDOW_BYTES;
-  /** The window that fitted the last answer. */
+  /** The window size estimated from the previous PING ack. */
   #fittingBytes = Infinity;
-  /** The shortest of the last two probes and the answers since, because a probe may wait behind other connections. */
+  /**
+   * The estimated round-trip time: the minimum of the last two probes and later acks, since a probe may queue behind
+   * other traffic.
+   */
   #roundTripMs = 0;
   #lastProbe = { ms: Infinity, atMs: -Infinity };
-  /** "due": data waits until nothing is in flight, and then for the answer to a probe. */
+  /**
+   * The state of the round-trip probe. When it is "due", data is held back until nothing is in flight and the probe has
+   * returned.
+   */
   #probe: "none" | "due" | "sent" = "none";
-  /** Of the last late answer; -Infinity if the queue has been empty since. */
+  /** When the last late ack arrived, or -Infinity if the link's queue has been empty since. */
   #lateAtMs = -Infinity;
-  /** Set until probes have shown its cause. */
+  /** The current episode of late acks, kept until probes show whether bandwidth or latency has changed. */
   #suddenDelay: SuddenDelay | null = null;
   /** The burst that is being sent. */
   #burst: Burst | null = null;
-  /** The bursts since the link was last judged. */
+  /** The total size and duration of bursts since the last check for a slow link. */
   #measured = { bytes: 0, ms: 0 };
 
   constructor(link: PacedLink, listener: PaceListener, nowMs: () => number = () => performance.now()) {
@@ -138,7 +149,10 @@ export class Pacer {
     );
   }
 
-  /** When the peer's silence begins: at its last answer, plus the time that the narrowest link needs until the next PING. */
+  /**
+   * When the peer starts to count as silent: its last ack, plus the time that the slowest supported link needs to reach
+   * the next PING.
+   */
   get silentFromMs(): number {
     return this.#answeredAtMs + Math.min(this.#markedBytes - this.#takenBytes, STEP_BYTES) / MIN_BYTES_PER_MS;
   }
@@ -148,7 +162,7 @@ export class Pacer {
     return this.#takenBytes >= Math.min(sentBytes, this.#markedBytes);
   }
 
-  /** Called before a message when all earlier ones are answered. A probe delays nothing then. */
+  /** Refreshes the round-trip time if it is stale. Called while no request is outstanding, when a probe delays nothing. */
   idle(): void {
     this.#unpacedTakenBytes = this.#unpacedBytes;
     const sentAtMs = this.#nowMs();
@@ -158,7 +172,7 @@ export class Pacer {
     this.#link.ping();
   }
 
-  /** Called before each DATA frame, with what its message still lacks. Returns how many bytes the frame may have. */
+  /** Returns how many bytes the next DATA frame may carry. `restBytes` is the unsent remainder of its message. */
   admit(restBytes: number): number {
     if (this.#burst === null) {
       if (this.#needsNoBurst(restBytes)) return restBytes;
@@ -168,7 +182,7 @@ export class Pacer {
     return this.#burst.start + this.#burst.maxBytes - this.sentBytes;
   }
 
-  /** In place of `admit`: returns whether a whole message may leave now, with no burst in flight before it. */
+  /** Returns whether a small message may be sent whole right now, without `admit`. That requires that no burst is in flight. */
   admitsAtOnce(byteLength: number): boolean {
     return this.#burst === null && this.sentBytes === this.#takenBytes && this.#needsNoBurst(byteLength);
   }
@@ -244,25 +258,25 @@ export class Pacer {
     });
   }
 
-  /** RaftKV delays the answer to a PING until the next one arrives (outbox.ts). */
+  /** Sends a progress PING and a second one, because RaftKV delays an ack unless another PING follows (outbox.ts). */
   #markPromptly(onAnswer: (nowMs: number) => void): void {
     this.#mark(onAnswer);
     this.#link.ping();
   }
 
-  /** The answer to a burst has taken `ms`, in which the peer has read `bytes`: the burst, and what was in flight before it. */
+  /** Adjusts the window after a burst's ack, which took `ms` and covers `bytes`: the burst plus the data in flight before it. */
   #resize(bytes: number, ms: number): void {
     this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
     if (queuedMs >= LATE_MS + this.#roundTripMs / 4) this.#noteLate(ms);
     else this.#noteTimely(ms);
     const gain = queuedMs < BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + BURST_MS) / ms);
-    // A window that has room for one short burst only would never grow.
+    // Count at least a minimal burst, or a window that fits only one short burst would never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
     if (gain >= 1) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
-      // One late answer may be a delay of an event loop.
+      // Shrink only to the larger of the last two estimates: a single late ack may be just a busy event loop.
       const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#fittingBytes);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#probe === "none" && this.#nowMs() - this.#lastProbe.atMs > PROBE_MS) this.#probe = "due";
@@ -285,7 +299,7 @@ export class Pacer {
     if (ms < BURST_MS / 4) this.#lateAtMs = -Infinity;
   }
 
-  /** Reports a slow link. A short burst on a long link does not count: it shows only the round trip. */
+  /** Measures throughput and reports a slow link. Ignores short bursts whose duration is dominated by latency. */
   #judge(bytes: number, beganAtMs: number, nowMs: number): void {
     const ms = nowMs - Math.max(beganAtMs, this.#judgedAtMs);
     this.#judgedAtMs = nowMs;

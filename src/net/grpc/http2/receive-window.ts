@@ -6,33 +6,39 @@ import { StallWatch } from "./stall-watch.ts";
 import type { Stream } from "./stream.ts";
 import type { StreamTable } from "./stream-table.ts";
 
-/** The connection's window is restored as data arrives. So it limits only what a peer sends before it learns of narrow windows. */
+/**
+ * Connection-level windows. They are replenished as data arrives, so they only bound what a peer sends before it sees
+ * smaller stream windows.
+ */
 const CLIENT_SENDS_BYTES = 1024 * 1024;
 const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
 
-/** A client's window is restored in such steps. During an upload on a narrow link, nothing else shows it that the server is alive. */
+/** A client gets a WINDOW_UPDATE after this many bytes. During a slow upload, nothing else shows it that the server is alive. */
 const CLIENT_UPDATE_BYTES = 64 * 1024;
 
-/** The window of a new stream on an urgent connection. A batch of entries that does not fit would take a second round trip. */
+/**
+ * The stream window on priority connections from other members. A batch of entries that does not fit costs another
+ * round trip.
+ */
 const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
 
-/** The window of a new stream while the connection holds much: 1,000 calls would otherwise bring 64 MiB unasked. */
+/** The stream window while a connection holds a lot of memory. Otherwise 1,000 calls could send 64 MiB without flow control. */
 const NARROW_WINDOW_BYTES = 1024;
 
-/** What a connection may hold before its windows become narrow; the second when memory is tight. */
+/** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
 const MUCH_BYTES = 4 * 1024 * 1024;
 const LITTLE_BYTES = 128 * 1024;
 
-/** What an open stream holds however narrow the windows are. */
+/** The baseline memory of an open stream, which smaller windows cannot reduce. */
 const IDLE_STREAM_BYTES = 2048;
 
-/** So that small messages do not make thousands of claims at a time. */
+/** The minimum memory reservation, which keeps small messages from holding thousands of reservations at once. */
 const MIN_CLAIM_BYTES = 16 * 1024;
 
 export class ReceiveWindow {
-  /** What the peer may send on a new stream. */
+  /** The current initial window of a stream. */
   streamWindowBytes: number;
-  /** How far the peer may exceed a window, because it does not know yet that it has become narrow. */
+  /** How far the peer may exceed a window, because it may not have seen the SETTINGS frame that shrank it. */
   slackBytes = 0;
   readonly stalls: StallWatch;
   readonly #outbox: Outbox;
@@ -78,11 +84,11 @@ export class ReceiveWindow {
     this.#outbox.flushSoon();
   }
 
-  /** Lets the rest of a message arrive that does not fit into the window of its stream, when there is room for it. */
+  /** Reserves memory for a message that exceeds its stream's window, and opens the window once that is granted. */
   claimRest(stream: Stream): void {
     if (this.#memory.isUrgent) return stream.openWindow(stream.missingBytes);
     if (stream.arrival?.isGranted === false) return;
-    // That was for the message before.
+    // Release the previous message's reservation.
     stream.releaseArrival();
     const open = (): void => {
       stream.openWindow(stream.missingBytes);

@@ -2,13 +2,13 @@
 const MIN_CAPACITY_BYTES = 256;
 
 /**
- * Cuts bytes that arrive in pieces of any size into records: HTTP/2 frames, or gRPC messages. A record begins with a
- * header of fixed size that says how long the record is. A partial record takes at most twice the memory of what has
- * arrived, whatever length its header announces and however small the pieces are, unless it `hasRoom`.
+ * Splits a byte stream into records: HTTP/2 frames or gRPC messages. Each begins with a fixed-size header that gives
+ * its length. Unless memory was reserved for it, a partial record takes at most twice the bytes received, whatever
+ * length it announces.
  */
 export abstract class RecordReader {
   readonly #headerBytes: number;
-  /** Begins with the partial record; null between records. */
+  /** The buffer that holds the incomplete record, or null between records. */
   #partial: Buffer | null = null;
   #partialBytes = 0;
   /** The size of the partial record, or of its header while that is incomplete. */
@@ -28,10 +28,7 @@ export abstract class RecordReader {
     return this.#partial === null ? 0 : this.#neededBytes - this.#partialBytes;
   }
 
-  /**
-   * Reads `bytes[start..end)`. Calls `record` for every record that is complete now. What the two functions below throw
-   * ends the reading.
-   */
+  /** Reads `bytes[start..end)`, and calls `record` for each complete record. Errors of `recordBytes` and `record` propagate. */
   read(bytes: Buffer, start: number, end: number): void {
     let at = this.#partial === null ? start : this.#completePartial(bytes, start, end);
     while (end - at >= this.#headerBytes) {
@@ -45,7 +42,7 @@ export abstract class RecordReader {
     this.#append(bytes, at, end);
   }
 
-  /** Whether memory was set aside for all of the partial record. Then it is not copied as it grows. */
+  /** Whether memory is reserved for the whole record, so that its buffer can be allocated at full size. */
   protected get hasRoom(): boolean {
     return false;
   }
@@ -61,7 +58,7 @@ export abstract class RecordReader {
   /** Handles the record `bytes[at..end)`. */
   protected abstract record(bytes: Buffer, at: number, end: number): void;
 
-  /** Returns where the bytes after the partial record begin. */
+  /** Continues the incomplete record, and returns the offset of the first unused byte. */
   #completePartial(bytes: Buffer, start: number, end: number): number {
     let at = start;
     while (this.#partial !== null && at < end) {

@@ -1,7 +1,7 @@
 import { ERROR, StreamError } from "./frame.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 
-/** What an HTTP request says before its body. */
+/** The parsed headers of an HTTP/2 request. */
 export interface RequestHead {
   readonly method: string;
   readonly path: string;

@@ -11,7 +11,7 @@ export const SETTING = {
   maxHeaderListBytes: 6,
 } as const;
 
-/** What both ends assume until they are told otherwise. */
+/** The initial flow-control window, until a SETTINGS frame changes it. */
 export const DEFAULT_WINDOW_BYTES = 65_535;
 
 /** The largest window (RFC 9113 §6.9.1). */
@@ -25,7 +25,7 @@ export function grownWindow(windowBytes: number, growth: number): number {
   return windowBytes + growth;
 }
 
-/** What the peer asked for. */
+/** The values from the peer's SETTINGS frames. */
 export interface PeerSettings {
   headerTableBytes: number;
   maxConcurrentStreams: number;

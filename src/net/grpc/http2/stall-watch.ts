@@ -1,10 +1,14 @@
 /**
- * Ends deadlocks with senders that cannot finish one request while another one waits for its window. HAProxy reads all streams of a client
- * from one buffer, so the rest of a request that has room can lie behind a request that has none.
+ * Breaks flow-control deadlocks with senders that cannot finish one request while another waits for its window. HAProxy
+ * reads all streams of a client from one buffer, so a request that has reserved memory can be stuck behind one that has
+ * none.
  *
- * A connection is stalled when requests wait for room, and nothing arrives of those that have it, although the peer has answered a PING
- * and so knows its windows. Each stall doubles what the connection may claim, until it is idle again. If memory does not allow that, the
- * waiting requests are refused, so that the others can finish.
+ * A connection is stalled if some requests wait for memory, no data arrives for those that have it, and the peer has
+ * acknowledged a PING, so it knows its windows. Each stall doubles what the connection may reserve, until it is idle
+ * again. If the budget does not allow that, the waiting requests are refused so that the others can finish.
+ *
+ * Example: request A holds the connection's whole 1 MiB, but the proxy must send B first. The stall raises the
+ * allowance to 2 MiB, B gets its window, and both complete.
  */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
@@ -20,19 +24,19 @@ const MAX_PING_CHECKS = 100;
 const OWN_PART = 3 / 8;
 
 /**
- * A stalled connection gets more while the other connections have less than this part. So the one that has grown last can always go on,
- * and several do not each stop halfway.
+ * A stalled connection gets more memory only while other connections hold less than this fraction of the budget. The
+ * one that grew last can then always finish, instead of several stopping halfway.
  */
 const OTHERS_PART = 1 / 4;
 
 const TOO_MANY = "too many large requests arrive at once on this connection: send fewer at a time";
 
-/** A time in which nothing has arrived of the requests that have room. */
+/** A period in which no data has arrived for the requests that have reserved memory. */
 interface Silence {
   checks: number;
   isPingAnswered: boolean;
   isStall: boolean;
-  /** The private claims of all connections, and since when they have had this size. */
+  /** The memory that all connections hold beyond the shared limit, and when that amount last changed. */
   privateBytes: number;
   sinceMs: number;
 }
@@ -44,7 +48,7 @@ export class StallWatch {
   readonly #share: Share;
   readonly #streams: Iterable<Stream>;
   readonly #outbox: Pick<Outbox, "ping">;
-  /** What the connection may claim without waiting for its turn. */
+  /** The memory that this connection may reserve without queueing. Stalls raise it. */
   #allowedBytes = 0;
   #isWatching = false;
   #hasProgress = false;
@@ -57,18 +61,18 @@ export class StallWatch {
     this.#outbox = outbox;
   }
 
-  /** Called before a request claims room. */
+  /** Resets the allowance of an idle connection. Called before a request reserves memory. */
   beforeClaim(): void {
     if (this.#share.claimedBytes === 0) this.#allowedBytes = 0;
   }
 
-  /** Called when a request has to wait for room. */
+  /** Called when a request has to wait for memory. */
   waiting(): void {
     this.#overdraw(false);
     this.#watch();
   }
 
-  /** Called when a request gets room, and when bytes of such a request arrive. */
+  /** Called when a request is granted memory, and when data arrives for such a request. */
   progressed(): void {
     this.#hasProgress = true;
     this.#watch();
@@ -95,7 +99,7 @@ export class StallWatch {
     }, CHECK_MS).unref();
   }
 
-  /** Returns false if the connection waits only for the server. */
+  /** Advances the stall detection. Returns false to stop polling, when no data is expected from the peer or nothing waits. */
   #check(): boolean {
     const silence = this.#silence;
     if (!this.#share.isWaiting) return false;
@@ -116,7 +120,7 @@ export class StallWatch {
     } else if (silence.isStall) {
       this.#stalled(silence);
     } else {
-      // It takes effect in the next check, because data may follow the answer.
+      // Act on a stall only at the next check, because data may arrive right after the PING ack.
       silence.checks += 1;
       silence.isStall = silence.isPingAnswered || silence.checks >= MAX_PING_CHECKS;
     }
@@ -136,7 +140,7 @@ export class StallWatch {
     }
     if (performance.now() - silence.sinceMs < stallMs / 5) return;
     this.#silence = null;
-    // The client may have cancelled the requests that had room.
+    // The client may have cancelled the requests that held memory, which ends the deadlock.
     if (![...this.#streams].some(isArriving)) return;
     this.onRefused?.(TOO_MANY);
     for (const stream of this.#streams)

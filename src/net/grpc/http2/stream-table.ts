@@ -10,7 +10,7 @@ export const MAX_STREAM_ID = 2 ** 31 - 1;
  * server, which opens none here, with even ones (RFC 9113 §5.1.1).
  */
 export class StreamTable {
-  /** In the order of their ids. */
+  /** The open streams, sorted by id. */
   readonly #open: Stream[] = [];
   readonly #isClient: boolean;
   #nextLocalId = 1;
@@ -44,7 +44,7 @@ export class StreamTable {
     return stream?.id === id ? stream : undefined;
   }
 
-  /** Streams may be closed meanwhile. */
+  /** Iterates over a copy, so the caller may close streams while iterating. */
   [Symbol.iterator](): IterableIterator<Stream> {
     return this.#open.slice().values();
   }

@@ -17,21 +17,21 @@ export type StreamEnd =
 
 export const COMPLETE: StreamEnd = { kind: "complete" };
 
-/** The owner of a stream. After `closed` nothing else is called. */
+/** Receives a stream's events. `closed` is always the last one. */
 export interface StreamListener {
-  /** Headers arrived; a second call brings trailers. */
+  /** Called with the headers, and a second time with the trailers. */
   headers(fields: readonly HeaderField[], isLast: boolean): void;
-  /** `bytes[start..end)` arrived, as a part of what the socket delivered. The peer may send more after `Stream.allow`. */
+  /** Called with `bytes[start..end)`, a range of the socket's read buffer. `Stream.allow` lets the peer send more. */
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void;
-  /** Everything that was queued has been sent: a good moment to send more. */
+  /** Called when the send queue has become empty. */
   drained(): void;
-  /** There is no memory for the message that is arriving: the listener must end the stream. */
+  /** Called when there is no memory for the incoming message. The listener must end the stream. */
   refuse?(reason: string): void;
-  /** The stream is over. */
+  /** Called once, when the stream has closed. */
   closed(end: StreamEnd): void;
 }
 
-/** Bytes to send, or a function that makes them when the peer's window, the socket and the memory have room for them. */
+/** Bytes to send, or a function that produces them once flow control, the socket and the memory budget allow it. */
 export type Content = Uint8Array | (() => Uint8Array);
 
 /** A request can also consist of several buffers, which are copied straight into its frames. */
@@ -42,11 +42,11 @@ export interface OutgoingData {
   content: SharedContent;
   sentBytes: number;
   readonly isLast: boolean;
-  /** Makes the next piece of a message; null: `content` is everything. */
+  /** Produces the message's next chunk. Null if `content` is the whole message. */
   readonly nextPiece: (() => Uint8Array) | null;
-  /** The size of the pieces that are not made yet. */
+  /** The total size of the chunks not produced yet. */
   unmadeBytes: number;
-  /** Whether a piece has left. */
+  /** Whether the first chunk has been sent. */
   hasBegun: boolean;
 }
 
@@ -84,13 +84,13 @@ export interface StreamOwner {
   };
   readonly memory: MemoryAccount;
   reset(stream: Stream, code: number, reason: string): void;
-  /** The stream makes the connection hold `bytes` more, or less if below 0. */
+  /** Charges `bytes` to the stream and its connection, or releases them if negative. */
   hold(stream: Stream, bytes: number): void;
-  /** The handler of a stream has finished. */
+  /** Called when the stream's handler has finished. */
   finished(stream: Stream): void;
 }
 
-/** One request and its response. The connection keeps its state; this is what the two share. */
+/** One HTTP/2 stream: the state shared between a connection and the call that it carries. */
 export class Stream {
   readonly id: number;
   listener: StreamListener | null = null;
@@ -102,28 +102,28 @@ export class Stream {
   readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
   /** The stream waits in the outbox for its turn, or for memory. */
   isReady = false;
-  /** We have sent the last frame. */
+  /** Whether this side has sent END_STREAM. */
   isLocalEnded = false;
-  /** The peer has sent its last frame. */
+  /** Whether the peer has sent END_STREAM. */
   isRemoteEnded = false;
   isClosed = false;
-  /** See `beginWork`. */
+  /** Whether a handler is still working on the request (`beginWork`). */
   isBusy = false;
-  /** What the stream counts in the memory of its connection. */
+  /** The bytes that this stream has charged to its connection's memory account. */
   heldBytes = 0;
   /** The part of `heldBytes` that waits for the peer. */
   unsentBytes = 0;
   /** Counts the DATA frames that were sent. */
   sentFrames = 0;
-  /** What the message that is arriving still lacks. */
+  /** The number of bytes of the incoming message that have not arrived yet. */
   missingBytes = 0;
-  /** The room for a message that is larger than the window. */
+  /** The memory reserved for an incoming message that is larger than the window. */
   arrival: Claim | null = null;
-  /** Whether that room is needed until `releaseArrival`, and not only until the message is complete. */
+  /** Whether `arrival` is held until `releaseArrival`, rather than only until the message is complete. */
   keepsArrival = false;
-  /** The room for the message that is made as it is sent. */
+  /** The memory reserved for an outgoing message that is produced as it is sent. */
   departure: Claim | null = null;
-  /** Whether that room is needed until the stream is closed, and not only until the message has left. */
+  /** Whether `departure` is held until the stream closes, rather than only until the message is sent. */
   keepsDeparture = false;
   traffic: Traffic | null = null;
   messages: MessageCounts | null = null;
@@ -137,7 +137,7 @@ export class Stream {
     this.receiveWindowBytes = owner.receiveWindow.streamWindowBytes;
   }
 
-  /** Of the whole connection. */
+  /** The memory account of the stream's connection. */
   get memory(): MemoryAccount {
     return this.#owner.memory;
   }
@@ -161,12 +161,15 @@ export class Stream {
     });
   }
 
-  /** Sends both parts, which may change afterwards, if they need not wait. Returns false otherwise. `drained` does not follow. */
+  /**
+   * Copies both parts into one DATA frame if it can be sent without queueing, and returns whether it did. Triggers no
+   * `drained`.
+   */
   sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.dataAtOnce(this, head, rest);
   }
 
-  /** Sends `byteLength` bytes. `nextPiece` is called whenever there is room for more of them. */
+  /** Sends `byteLength` bytes in chunks, calling `nextPiece` whenever the next one can be sent. */
   sendPieces(byteLength: number, nextPiece: () => Uint8Array): void {
     if (this.isClosed) return;
     this.#queue({
@@ -187,10 +190,7 @@ export class Stream {
     else this.#queue({ kind: "trailers", fixed, others });
   }
 
-  /**
-   * Lets the peer send as much again as on a new stream. Without this it stops, so a listener that is busy costs bounded
-   * memory.
-   */
+  /** Replenishes the receive window. The peer stops sending until this is called, which bounds the memory of a busy listener. */
   allow(): void {
     // An update for every small message would cost more than it helps.
     const { streamWindowBytes } = this.#owner.receiveWindow;
@@ -198,8 +198,8 @@ export class Stream {
   }
 
   /**
-   * Lets the peer send the rest of a message that has begun, now or when there is room for it. Called with
-   * the number of bytes that are missing whenever some have arrived; 0: the message is complete.
+   * Opens the window for the rest of a partial message, once memory is available. Called whenever data arrives, with
+   * the number of bytes still missing, which is 0 for a complete message.
    */
   allowRest(missingBytes: number): void {
     if (this.arrival?.isGranted === true && missingBytes !== this.missingBytes)
@@ -210,14 +210,14 @@ export class Stream {
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.claimRest(this);
   }
 
-  /** Returns `departure`, which is claimed if the stream has none. */
+  /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
   claimDeparture(bytes: number, onGranted: () => void): Claim {
     if (this.departure?.isReleased === false) return this.departure;
     this.departure = this.claimLeaving(bytes, onGranted);
     return this.departure;
   }
 
-  /** Returns a new claim for a message to the peer. It is released if the peer ignores this stream while other claims wait. */
+  /** Reserves memory for an outgoing message. It is released if the peer stops reading this stream while others wait. */
   claimLeaving(bytes: number, onGranted: () => void): Claim {
     const claim = this.memory.leaving.claim(bytes, onGranted);
     let seenFrames = -1;
@@ -247,19 +247,19 @@ export class Stream {
     if (!this.isClosed) this.#owner.reset(this, code, reason);
   }
 
-  /** Counts bytes that are kept for this stream; negative when they are not kept any more. */
+  /** Charges `bytes` to this stream's memory account, or releases them if negative. */
   hold(bytes: number): void {
     this.#owner.hold(this, bytes);
   }
 
-  /** Like `hold`, for bytes that wait for the peer. */
+  /** Charges bytes that are queued for sending, or releases them if negative. */
   holdUnsent(bytes: number): void {
     this.unsentBytes += bytes;
     this.memory.unsentBytes += bytes;
     this.hold(bytes);
   }
 
-  /** Only for the connection: drops what is queued, and gives back all room. */
+  /** Drops queued data and releases all reservations. Only the connection calls this. */
   close(): void {
     this.holdUnsent(-this.unsentBytes);
     this.isClosed = true;

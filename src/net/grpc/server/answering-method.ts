@@ -1,6 +1,6 @@
 /**
- * Streams in which each message gets one answer. Many of them carry a single message, and `streaming` would cost more than serving
- * that.
+ * Serves streams in which each request gets one response. Many carry a single message, for which `streaming` has too
+ * much overhead.
  */
 import { frameMessage } from "../message.ts";
 import { MESSAGE_BYTES } from "../message-stream.ts";
@@ -33,10 +33,10 @@ class AnsweredStream implements CallHandler, Task {
   readonly #serve: ServeMessage;
   readonly #turns: TurnQueue;
   readonly #deadline: { cancel(): void } | null;
-  /** Messages, and how many of them are served or answered. */
+  /** The received requests, and how many of them have been started. */
   #requests: Buffer[] = [];
   #begun = 0;
-  /** For the messages that are served, in their order. */
+  /** One response slot for each request in flight, in request order. */
   readonly #answers: { response: Buffer | null }[] = [];
   #isQueued = false;
   #hasEnded = false;
@@ -77,7 +77,7 @@ class AnsweredStream implements CallHandler, Task {
     this.#advance(true);
   }
 
-  /** The client may send more only when all its messages are being served, and they are served only while it reads. */
+  /** Starts queued requests while the client keeps reading responses. Reopens its window only when all have been started. */
   #advance(isOwnTurn: boolean): void {
     const call = this.#call;
     for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {

@@ -3,11 +3,11 @@ import type { Claim } from "../http2/memory-semaphore.ts";
 import type { GzipRequests } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
-/** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
+/** The estimated memory overhead of a call being served. It limits such calls to 1,024 per connection and 3,072 in total. */
 export const CALL_BYTES = 4096;
 
 export class CallMemory {
-  /** Holds the room of compressed requests. */
+  /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
   gzip: Pick<GzipRequests, "releaseRoom"> | null = null;
   readonly #stream: Stream;
   #claim: Claim | null = null;
@@ -18,14 +18,14 @@ export class CallMemory {
     this.#stream = stream;
   }
 
-  /** The request keeps the room in which it has arrived until `claim` is granted. */
+  /** Keeps the memory reserved for receiving the request until `claim` is granted. */
   keepArrival(): void {
     this.#stream.keepsArrival = true;
   }
 
   /**
-   * Claims room for serving the call, until it has been answered. Returns true if there is some now; otherwise `granted` follows, unless
-   * the call fails first.
+   * Reserves memory for serving the call, until it has been answered. Returns true if granted at once. Otherwise
+   * `granted` is called later, unless the call fails first.
    */
   claim(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
@@ -37,18 +37,21 @@ export class CallMemory {
     return this.#claim.isGranted;
   }
 
-  /** Gives back the room of `claim`. For a small call that waits long, so that thousands of them delay no other call. */
+  /** Releases the memory for serving. Small calls do this before a long wait, so that thousands of them block no other call. */
   releaseClaim(): void {
     this.#claim?.release();
   }
 
-  /** Gives back the room in which a request has arrived, before it waits long for something else than `claim`. */
+  /** Releases the memory reserved for receiving the request, before a long wait for anything other than `claim`. */
   stepAside(): void {
     this.#stream.releaseArrival();
     this.gzip?.releaseRoom();
   }
 
-  /** Resolves when there is room to gather what a long answer needs, or the call is over. The room lasts until the answer has left. */
+  /**
+   * Resolves when memory for building a large response is reserved, or the call is over. It is held until the response
+   * is sent.
+   */
   roomForAnswer(bytes: number): Promise<void> {
     return new Promise((resolve) => {
       this.#onRoom = resolve;
@@ -58,8 +61,9 @@ export class CallMemory {
   }
 
   /**
-   * Claims room for an answer that comes from elsewhere, until the call is closed. Returns whether there is some now; `roomForAnswer`
-   * waits for it. From now on the client decides how long the call lasts, so its `keptBytes` delay no other client.
+   * Reserves memory for a proxied response until the call closes. Returns whether it is granted at once;
+   * `roomForAnswer` waits for it. The client now controls how long the call lasts, so `keptBytes` count only against
+   * that client's limit.
    */
   reserveAnswer(bytes: number, keptBytes: number): boolean {
     if (this.#isOver) return false;
@@ -72,7 +76,7 @@ export class CallMemory {
     return departure.isGranted;
   }
 
-  /** Claims room for one of many messages that come from elsewhere. The caller must release it. */
+  /** Reserves memory for one message of a proxied stream. The caller must release it. */
   claimMessage(bytes: number, onGranted: () => void): Claim {
     return this.#stream.claimLeaving(bytes, onGranted);
   }
@@ -83,11 +87,11 @@ export class CallMemory {
     this.#onRoom?.();
   }
 
-  /** Gives back the room of a handler that has finished, except for the bytes that the client has yet to read. */
+  /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
   workEnded(hasLongMessage: boolean): void {
     const { unsentBytes, keepsDeparture } = this.#stream;
     if (unsentBytes === 0 || hasLongMessage || keepsDeparture) return this.releaseClaim();
-    // A client that does not read the answers that exist already cannot ask for more.
+    // Unread responses count against this client's limit, so it cannot request more without reading.
     this.#claim?.makePrivate();
     this.#claim?.resize(unsentBytes);
   }

@@ -1,21 +1,24 @@
-/** What the stages that serve one call note for each other, and for the observer of its end. Times are 0 until they happen. */
+/** Per-call data shared by the pipeline stages and by metrics. A timestamp is 0 until its event happens. */
 export class CallRecord {
   /** The one request of a call that has no others, from its arrival until `ServerCall.onEnded` has returned. */
   request: Buffer | null = null;
   /** The request, once a stage has decoded it. It is kept as long as `request`. */
   decoded: unknown = null;
-  /** The code of a failure that the reply reports, and not the status. */
+  /** The error code of a failure that is reported in the response body rather than in the gRPC status. */
   replyError: string | null = null;
-  /** These two count messages with their prefixes. A message is sent when it is handed over, however slowly the client reads. */
+  /** Message bytes in each direction, including prefixes. A message counts as sent once it is queued. */
   receivedBytes = 0;
   sentBytes = 0;
-  /** Gets what `sentBytes` grows by. When a client gives up a long message, it gets the unsent rest as a negative number. */
+  /**
+   * Called with each increase of `sentBytes`. If the client abandons a long message, it is called with minus the unsent
+   * bytes.
+   */
   onAnswer: ((bytes: number) => void) | null = null;
-  /** How often long work for this call has paused for other calls. */
+  /** How many times this call's work has yielded to other calls. */
   steps = 0;
-  /** When a rate limit has held the call back; null: none has. */
+  /** The period for which a rate limit delayed the call, or null if none did. */
   delay: { readonly beganMs: number; endedMs: number | null } | null = null;
-  /** When the handler has waited for other servers. */
+  /** The start and end of the handler's wait for other servers. */
   waitBeganMs = 0;
   waitEndedMs = 0;
 

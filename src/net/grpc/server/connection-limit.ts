@@ -2,12 +2,12 @@
  * Limits the connections of several ports together.
  *
  * Beyond the limit, each port still accepts a few spare connections, because only its first request shows whether a connection is
- * that of a member or a probe. A spare connection serves no calls of clients. It gives way to a newer one, unless a member uses it.
+ * that of a member or a probe. A spare connection serves no calls of clients. It is evicted for a newer one, unless a member uses it.
  */
 import { descriptorShares } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-/** What a call may do on a spare connection. "member": it is served, and keeps the connection. "probe": it is served. */
+/** Classifies a call on a spare connection. "member" and "probe" calls are served, and a member's connection is never evicted. */
 export type Caller = "member" | "probe" | "client";
 
 export class ConnectionLimit {
@@ -17,7 +17,7 @@ export class ConnectionLimit {
   readonly #maxSpare: number;
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
-  /** Connections that `closeRefused` has not looked at, oldest first. */
+  /** Connections that `#closeRefused` has not examined yet, oldest first. */
   readonly #unchecked = new Set<ByteStream>();
 
   /** The open ports get equal parts of `maxSpare`. */
@@ -74,7 +74,7 @@ export class ConnectionLimit {
 export class PortConnections {
   readonly limit: ConnectionLimit;
   readonly #onRefused: (socket: ByteStream, reason: string) => void;
-  /** Oldest first, each with whether a member uses it. */
+  /** The connections accepted beyond the limit, oldest first, each mapped to whether a member uses it. */
   readonly #spare = new Map<ByteStream, boolean>();
 
   constructor(limit: ConnectionLimit, onRefused: (socket: ByteStream, reason: string) => void) {
@@ -86,7 +86,7 @@ export class PortConnections {
     return `too many connections: the limit is ${this.limit.max}, and depends on the limit of open files (ulimit -n)`;
   }
 
-  /** Returns false if it has closed the new connection. */
+  /** Admits a new connection, as a spare one if the limit is reached. Returns false if it had to be closed. */
   admit(socket: ByteStream): boolean {
     if (this.limit.add(socket)) return true;
     this.#spare.set(socket, false);

@@ -1,7 +1,7 @@
 /**
  * Decompresses the messages of a call with `grpc-encoding: gzip`. Answers are never compressed, which gRPC allows.
  *
- * 16 KB can become 16 MB and take 50 ms. So a message waits for room, and is decompressed on another thread, up to the limit for messages.
+ * 16 KB can become 16 MB and take 50 ms. So a message waits for memory, and is decompressed on another thread, up to the limit for messages.
  */
 import { gunzip } from "node:zlib";
 import type { Claim } from "../http2/memory-semaphore.ts";
@@ -12,20 +12,20 @@ import { GrpcError, STATUS } from "../status.ts";
 /** What a waiting message takes in memory beside its bytes. */
 const MESSAGE_BYTES = 128;
 
-/** So that a connection has at most 256 messages in the line for the thread. */
+/** The minimum reservation, which limits a connection to 256 messages queued for decompression. */
 const MIN_CLAIM_BYTES = 16 * 1024;
 
 interface Handler extends MessageReceiver {
   ended(): void;
 }
 
-/** Passes messages on in their order. */
+/** Decompresses a call's messages, and delivers them to the handler in order. */
 export class GzipRequests implements Handler {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
   readonly #handler: Handler;
   readonly #fail: (error: GrpcError) => void;
-  /** The first one is being decompressed. */
+  /** The undelivered messages. The first is being decompressed. */
   #waiting: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
   #claim: Claim | null = null;
   #hasEnded = false;
@@ -57,12 +57,12 @@ export class GzipRequests implements Handler {
     if (!this.isBusy) this.#handler.ended();
   }
 
-  /** Gives back the room of a request that has been passed on. */
+  /** Releases the decompression memory, once all messages have been delivered. */
   releaseRoom(): void {
     if (!this.isBusy) this.#claim?.release();
   }
 
-  /** The call is over. */
+  /** Drops undelivered messages and releases their memory, when the call ends. */
   close(): void {
     this.#isClosed = true;
     for (const { bytes } of this.#waiting.splice(0)) this.#stream.hold(-bytes.length - MESSAGE_BYTES);
@@ -76,7 +76,7 @@ export class GzipRequests implements Handler {
   }
 
   #claimFor(bytes: Buffer): void {
-    // The last four bytes announce the size.
+    // The gzip trailer's last four bytes give the uncompressed size.
     const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
     const claimed = Math.max(MIN_CLAIM_BYTES, Math.min(announced, this.#maxMessageBytes));
     const start = (): void => inLine(() => this.#inflate(bytes));
@@ -91,7 +91,7 @@ export class GzipRequests implements Handler {
     if (this.#isClosed) return;
     try {
       if (outcome instanceof GrpcError) throw outcome;
-      // A unary call keeps its room until it is over, because its request may have to wait.
+      // A unary call keeps its reservation until it ends, because its request may still be queued.
       if (this.#stream.keepsArrival) this.#claim?.resize(outcome.length);
       else this.#claim?.release();
       this.#passFirst(outcome);
@@ -112,16 +112,16 @@ export class GzipRequests implements Handler {
 
 let line = Promise.resolve();
 
-/** Runs one job at a time: the same threads sync the log. */
+/** Runs one job at a time, so that decompression cannot occupy the thread pool that also fsyncs the Raft log. */
 function inLine(job: () => Promise<void>): void {
   line = line.then(job);
 }
 
-/** The texts are those of grpc-go. */
+/** Decompresses a message, or resolves to an error with grpc-go's wording. */
 function inflated(bytes: Buffer, maxBytes: number): Promise<Buffer | GrpcError> {
   return new Promise((resolve) => {
     gunzip(bytes, { maxOutputLength: maxBytes, chunkSize: 64 * 1024 }, (error, message) => {
-      // A short result is a part of a whole chunk.
+      // Copy a short result, which is a view that would keep zlib's 64 KiB chunk alive.
       if (error === null) return resolve(message.length < 32 * 1024 ? Buffer.from(message) : message);
       const isTooLarge = "code" in error && error.code === "ERR_BUFFER_TOO_LARGE";
       resolve(

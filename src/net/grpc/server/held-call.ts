@@ -7,7 +7,7 @@ export class HeldCall implements CallHandler {
   readonly #onCancelled: () => void;
   readonly #messages: Buffer[] = [];
   #hasEnded = false;
-  /** null until `release`. */
+  /** The real method's handler, or null until `release` is called. */
   #handler: CallHandler | null = null;
 
   /** `onCancelled` is called if the client gives up before `release`. */

@@ -84,7 +84,7 @@ export class Listener {
   }
 }
 
-/** As in etcd, the operator's umask decides who may connect, unless the volume has no modes. */
+/** Sets a Unix socket's mode from the operator's umask, as etcd does. Ignores file systems without modes. */
 function applyUmask(socketPath: string): void {
   try {
     chmodSync(socketPath, 0o777 & ~INHERITED_UMASK);
@@ -97,7 +97,7 @@ function isTaken(error: unknown): boolean {
   return error instanceof Error && "code" in error && error.code === "EADDRINUSE";
 }
 
-/** A killed process leaves its socket behind. Throws if the path is that of any other file. */
+/** Removes a Unix socket left behind by a killed process. Throws if the path is not a socket. */
 function removeOldSocket(path: string): void {
   if (lstatSync(path, { throwIfNoEntry: false })?.isSocket() === false) throw new Error("it is another file");
   rmSync(path, { force: true });

@@ -17,7 +17,7 @@ export type ServeMultiplexed = (
 ) => void;
 
 const REQUEST_START = ID_BYTES + PREFIX_BYTES;
-/** Used by every answer. */
+/** A scratch buffer for the length prefix, call id and status, shared by all responses. */
 const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
 
 /** Returns `method`, extended by multiplexed calls. These wait in no queue, so they are only for urgent methods. */

@@ -1,29 +1,29 @@
-/** Connections that a server opens to a client, which cannot reach it otherwise. After one line of greeting, the roles are as usual. */
+/** Reverse connections: a server dials a client that cannot reach it. After a short preamble, the client makes calls as usual. */
 import type { SocketHandler } from "bun";
 import { openPlain } from "../client/client-socket.ts";
 import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 
-/** No other protocol that we serve begins with a zero byte. */
+/** The preamble of a reverse connection. No other protocol on these ports begins with a zero byte. */
 const GREETING = "\0offer ";
 
 type Taker = (connection: ByteStream, text: string) => void;
 
-/** By port. */
+/** The handler for reverse connections on each port. */
 const takers = new Map<number, Taker>();
 
-/** Opens a connection on which the process at `address` may call. It gets `text`, which must be short. */
+/** Opens a reverse connection to `address`, and sends the short `text` in its preamble. */
 export function offerConnection(address: string, ip: string, text: string): ByteStream {
   const connection = openPlain(address, ip);
   connection.write(Buffer.from(GREETING + text, "latin1"));
   return connection;
 }
 
-/** From now on, `take` gets the connections that are offered at a port without TLS, and must close them. */
+/** Registers `take` for the reverse connections that arrive at a plaintext port. `take` must close them. */
 export function takeOffers(port: number, take: Taker): void {
   takers.set(port, take);
 }
 
-/** Makes a port recognise offers. A greeting that arrives in parts is not recognised, and is repeated later. */
+/** Adds detection of reverse connections to a socket handler. A fragmented preamble is missed, and its sender retries later. */
 export function withOffers(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSocket> {
   return {
     ...plain,
@@ -37,7 +37,7 @@ export function withOffers(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSo
       socket.data = new TcpSocket(socket);
       socket.data.hasBegun = true;
       socket.data.localPath = connection.localPath;
-      // The server of the port lets go of it.
+      // Detach the socket from this port's gRPC server, which sees it as closed.
       connection.closed();
       take(socket.data, bytes.toString("latin1", GREETING.length));
     },

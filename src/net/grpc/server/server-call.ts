@@ -23,38 +23,38 @@ import { CallMemory } from "./call-memory.ts";
 import { CallRecord } from "./call-record.ts";
 
 /**
- * Serves a call that has just begun, and returns what handles the client's messages. Once `ServerCall.beginWork` was
- * called, `end` or `fail` must follow, even if the call is cancelled: until then it counts as one of its connection.
+ * Starts serving a call, and returns the handler for its messages. After `ServerCall.beginWork`, `end` or `fail` must
+ * follow even if the call is cancelled, because it counts against its connection's limits until then.
  */
 export type Method = (call: ServerCall) => CallHandler;
 
-/** `message` and `ended` may throw GrpcError, which ends the call with its status. */
+/** Receives a call's events. `message` and `ended` may throw GrpcError, which ends the call with its status. */
 export interface CallHandler extends MessageReceiver {
   /** Whether the call has one request and one answer, and so ends by itself. */
   readonly isUnary?: boolean;
-  /** The client has sent its last message. */
+  /** Called after the client's last message. */
   ended(): void;
-  /** The client gave up, or the connection was lost. Answers go nowhere from now on. */
+  /** Called when the client cancels or the connection is lost. Later responses are discarded. */
   cancelled(): void;
-  /** Everything that was sent has left the call's queue: a good moment to send more. */
+  /** Called when the call's send queue has become empty. */
   drained(): void;
 }
 
-/** In place of a piece that takes long to make: the sender asks again in a later turn of the event loop. */
+/** An empty chunk, with which a slow producer asks to be called again in a later turn of the event loop. */
 export const PAUSE: Uint8Array = new Uint8Array(0);
 
-/** A message that is made as it is sent, so that it takes neither much memory nor a long turn. */
+/** A message that is produced in chunks as it is sent, so that it neither takes much memory nor blocks the event loop. */
 export interface LongMessage {
-  /** Of all pieces together. */
+  /** The total size of all chunks. */
   readonly byteLength: number;
   /**
-   * The next piece is taken when the client has room for it. A piece must stay as it is until then, and no longer. About 256 KiB is
-   * a good size. If taking one throws GrpcError, the call ends with `abort`.
+   * The chunks, ideally of about 256 KiB, pulled as the client can receive them. A chunk must stay unchanged until the
+   * next one is pulled. If the iterator throws GrpcError, the call is aborted.
    */
   readonly pieces: Iterable<Uint8Array>;
-  /** Called once, when the last piece was taken, or the call has ended for any reason and no piece will be taken any more. */
+  /** Called once, after the last chunk was pulled or the call has ended. */
   readonly release?: () => void;
-  /** Whether the call has changed nothing. See `abort`. */
+  /** Whether the call has no side effects, so that `abort` may ask the client to retry it. */
   readonly isRepeatable?: boolean;
 }
 
@@ -66,8 +66,8 @@ const SUCCESS: FixedFields = [new HeaderField("grpc-status", "0")];
 const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip");
 
 /**
- * A call whose error waits here still counts against the limit of its connection. Without that, 141 KB of calls of an unknown
- * method stopped a leader for seconds.
+ * Spreads error responses over turns of the event loop. A call queued here still counts against its connection's limit.
+ * Otherwise 141 KB of calls to an unknown method would stall a leader for seconds.
  */
 const errors = new TurnQueue();
 
@@ -77,32 +77,32 @@ export class ServerCall implements StreamListener {
   /** Called with the status, once. */
   onEnded: ((status: number) => void) | null = null;
 
-  /** A method that takes one request sets this if it uses no view of it after `end`. Another call then gets its buffer. */
+  /** Set by a unary method that keeps no view of its request after `end`, so that the buffer can be reused. */
   borrowsRequest = false;
   readonly record: CallRecord = new CallRecord();
   readonly memory: CallMemory;
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
-  /** A bit for the length of each name. Most names that are asked for are absent, and this spares the search. */
+  /** A bitmask of the lengths of the header names. It rules out most lookups of absent headers without a search. */
   #nameLengths = 0;
   readonly #stream: Stream;
-  /** On the clock of `performance.now()`; null: the client waits for ever. */
+  /** The call's deadline as a `performance.now()` time, or null if it has none. */
   readonly #deadlineMs: number | null;
-  /** null: the call was refused, and what the client sends is ignored. */
+  /** The method's handler. Null if the call was refused, in which case incoming data is ignored. */
   #handler: CallHandler | null = null;
   #reader: MessageReader | null = null;
   readonly #isCompressed: boolean;
-  /** Stands before the handler of a call with compressed messages. */
+  /** Decompresses messages before the handler gets them. Null for an uncompressed call. */
   #gzip: GzipRequests | null = null;
   #hasSentHeaders = false;
   #isOver = false;
   #isLost = false;
-  /** While one of these is true, the call counts as one of its connection, also after a reset. */
+  /** While either flag is set, the call counts against its connection's stream limit, even after a reset. */
   #isWorking = false;
   #isErrorQueued = false;
 
   #onDrained: (() => void) | null = null;
-  /** Of the long messages with pieces that are not taken yet; null: the call has sent none. */
+  /** Cleanup callbacks of the chunked messages still being sent. Null if the call has sent no chunked message. */
   #releases: Set<() => void> | null = null;
 
   /** `fields` are the headers of the request. */
@@ -127,7 +127,7 @@ export class ServerCall implements StreamListener {
     }
   }
 
-  /** Whether the call ended with its connection, so that the client may not have given up. */
+  /** Whether the call ended because the connection was lost, rather than because the client cancelled it. */
   get isLost(): boolean {
     return this.#isLost;
   }
@@ -179,7 +179,7 @@ export class ServerCall implements StreamListener {
   countIn(traffic: Traffic, messages: MessageCounts): void {
     this.#stream.messages = messages;
     this.#stream.traffic = traffic;
-    // A call that was held has received its request already.
+    // Include the bytes that arrived while the call was waiting for its method (held-call.ts).
     traffic.receivedBytes += this.record.receivedBytes;
   }
 
@@ -197,19 +197,19 @@ export class ServerCall implements StreamListener {
     });
   }
 
-  /** Counts bytes that are kept for this call; negative when they are not kept any more. */
+  /** Charges `bytes` to this call's memory account, or releases them if negative. */
   hold(bytes: number): void {
     this.#stream.hold(bytes);
   }
 
-  /** Sends the headers before the first message does. */
+  /** Sends the response headers now, rather than with the first message. */
   sendHeaders(metadata: Metadata = NO_METADATA): void {
     if (this.#hasSentHeaders || this.#isOver) return;
     this.#hasSentHeaders = true;
     this.#stream.sendHeaders(RESPONSE, metadataFields(metadata));
   }
 
-  /** Sends a framed message (message.ts). A function is called when there is room for its message. */
+  /** Sends a framed message (message.ts). If `message` is a function, it is called once its result can be sent. */
   send(message: Content): void {
     if (!this.#isOver && this.#stream.messages !== null) this.#stream.messages.sent += 1;
     this.sendPart(message);
@@ -223,7 +223,7 @@ export class ServerCall implements StreamListener {
     this.#stream.sendData(part);
   }
 
-  /** Sends a message piece by piece. Later messages wait for it. */
+  /** Sends a message in chunks. Later messages queue behind it. */
   sendLong({ byteLength, pieces, release, isRepeatable = false }: LongMessage): void {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
@@ -262,8 +262,9 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Ends the call within a message, also after `end`, and drops what is queued. Only a loss of data is reported with its status. grpc-go
-   * ignores a status within a message, so a reset asks it to repeat a call that has changed nothing. That call can fail before its message.
+   * Aborts the call in the middle of a message, even after `end`, and drops queued data. Data loss is reported as a
+   * status, and other errors as a reset. grpc-go ignores a status in mid-message, so it is made to retry a call without
+   * side effects: the retry can then fail before its message begins.
    */
   abort(error: GrpcError, isRepeatable: boolean): void {
     const stream = this.#stream;
@@ -277,7 +278,7 @@ export class ServerCall implements StreamListener {
     }
   }
 
-  /** Sends a message that has no prefix yet and must stay as it is, and ends the call successfully. */
+  /** Sends an unframed message and ends the call with OK. The caller must not modify `message` afterwards. */
   reply(message: Uint8Array): void {
     if (!this.#isOver) {
       this.sendHeaders();
@@ -318,7 +319,7 @@ export class ServerCall implements StreamListener {
     this.#finish(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
-  /** The messages that have arrived were handled: the client may send more. */
+  /** Reopens the flow-control window after the received messages have been handled. */
   allowMore(): void {
     if (this.#gzip?.isBusy !== true) this.#stream.allow();
   }
@@ -370,14 +371,14 @@ export class ServerCall implements StreamListener {
 
   #refuse(error: GrpcError): void {
     this.#finish(error);
-    // A streaming handler still waits for messages.
+    // Notify the handler, which may still be waiting for messages.
     this.#handler?.cancelled();
   }
 
   #over(status: number): void {
     this.#isOver = true;
     this.#gzip?.close();
-    // The handler may refer to the request, and the client may never read the answer.
+    // Drop the callback: it may keep the request in memory for as long as the client leaves the response unread.
     this.onCancelled = null;
     this.memory.callEnded();
     this.#onDrained?.();
@@ -410,7 +411,7 @@ export class ServerCall implements StreamListener {
   #sendError(error: GrpcError): void {
     if (this.#stream.isClosed) return;
     const fields = trailersOf(error);
-    // Without messages, headers and trailers are one.
+    // If no headers were sent yet, use gRPC's Trailers-Only response.
     if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_FIELDS, fields);
     else this.#stream.sendHeaders(RESPONSE, fields, true);
   }
@@ -425,7 +426,7 @@ function trailersOf({ status, message, trailers, reason }: GrpcError): readonly 
   ];
 }
 
-/** Used by every `reply`. */
+/** A scratch buffer for the length prefix, shared by all calls of `reply`. */
 const PREFIX = Buffer.alloc(PREFIX_BYTES);
 const NO_FIELDS: FixedFields = [];
 const NO_METADATA: Metadata = [];

@@ -25,7 +25,7 @@ import { TLS_START, type ServerTls } from "../tls/tls-port.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
-  /** By path, "/package.Service/Method". */
+  /** The methods to serve, by path: "/package.Service/Method". */
   readonly methods: Pick<ReadonlyMap<string, Method>, "get">;
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
@@ -35,41 +35,45 @@ export interface GrpcServerOptions {
   readonly http: HttpHandler;
   /** Larger requests are refused with RESOURCE_EXHAUSTED, also if they are larger only when decompressed. */
   readonly maxMessageBytes: number | ((path: string) => number);
-  /** Of requests that are not gRPC. Default: 4 MiB. */
+  /** The body size limit of plain HTTP requests. Default: 4 MiB. */
   readonly maxBodyBytes?: number;
   /**
-   * Until this resolves, HTTP/2 waits for the client's first request. Clients of gRPC wait for the server instead, so to them the port is not open yet,
-   * while health checks are answered.
+   * Until this resolves, the server withholds its HTTP/2 SETTINGS until the client sends a request. gRPC clients wait
+   * for those SETTINGS, so they see the port as not ready, while HTTP health checks are served.
    */
   readonly speaksLastUntil?: Promise<void>;
   /** Calls that one connection may have open; clients keep further ones back. Default: 256. */
   readonly maxCallsPerConnection?: number;
-  /** Default: connections without TLS. */
+  /** The TLS settings. By default the server uses plaintext. */
   readonly tls?: ServerTls | null;
   /** Called when a client could not connect because of TLS or the limit of connections, or its requests do not fit into memory. */
   readonly onRefused?: (clientAddress: string, reason: string) => void;
-  /** Default: the limit that all ports of the process share. */
+  /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
   /** Tells which calls are still served beyond the limit of connections. Default: none. */
   readonly callerOf?: (path: string) => Caller;
   /**
-   * What connections may make the server hold, all together. Clients are slowed down long before (memory-budget.ts). Above a quarter,
-   * connections that read nothing for `stallMs` are closed; above all of it, the one that holds most. Default: 512 MiB.
+   * The memory budget of all connections together. Clients are slowed down long before it is reached
+   * (memory-budget.ts). Above a quarter of it, connections that read nothing for `stallMs` are closed; above all of it,
+   * the largest ones. Default: 512 MiB.
    */
   readonly maxHeldBytes?: number;
-  /** Default: 10 s. Requests that block each other are refused after a fifth of it (http2/stall-watch.ts). */
+  /**
+   * How long a client may stop reading while memory is short. Deadlocked requests are refused after a fifth of it
+   * (http2/stall-watch.ts). Default: 10 s.
+   */
   readonly stallMs?: number;
-  /** Called when the server closes a connection because of what its client did, or did not. */
+  /** Called when a connection is closed because its client misbehaved or holds too much memory. */
   readonly onDropped?: (clientAddress: string, reason: string) => void;
-  /** Where connections wait for their turn. Default: a queue of its own. */
+  /** The fair scheduler for the connections' work. By default the server creates its own. */
   readonly turns?: TurnQueue;
-  /** A connection that was allowed a call for which this is true waits neither for its turn nor for memory from then on. */
+  /** Selects priority methods. After an authorized call of one, its connection bypasses the scheduler and waits for no memory. */
   readonly isUrgent?: (path: string) => boolean;
   /** After this long without any bytes, the client gets a PING, and as long to answer it. Default: one minute. */
   readonly silenceMs?: number;
 }
 
-/** Enough for most requests, so that the client need not wait for permission to send the rest. */
+/** The initial stream window. Most requests fit into it, and need no WINDOW_UPDATE. */
 const STREAM_WINDOW_BYTES = 65_535;
 
 /** How long a new connection may take to show its protocol. */
@@ -90,7 +94,7 @@ export class GrpcServer {
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #speaksLast: boolean;
-  /** Resumes each connection whose client waits for the server to speak. */
+  /** Callbacks that resume the connections held back by `speaksLastUntil`. */
   readonly #unanswered = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
@@ -107,12 +111,12 @@ export class GrpcServer {
     );
   }
 
-  /** What connections make the server hold at the moment; see `maxHeldBytes`. */
+  /** The memory currently charged to all connections. */
   get heldBytes(): number {
     return this.#memory.heldBytes;
   }
 
-  /** See `Listener.listen`. */
+  /** Listens on `port` at every host, and resolves to the port in use (`Listener.listen`). */
   listen(hosts: readonly string[], port: number): Promise<number> {
     return this.#listener.listen(hosts, port);
   }
@@ -158,7 +162,7 @@ export class GrpcServer {
       this.#connections.delete(undetected);
       socket.off("data", detectProtocol);
       socket.off("end", giveUp);
-      // "close" follows, and is enough to know.
+      // Ignore later socket errors here: a "close" event always follows.
       socket.on("error", () => {});
       socket.off("error", failed);
       const refusal = socket.refusal ?? null;
@@ -237,7 +241,7 @@ export class GrpcServer {
     return refusal === null ? this.#options.http : () => new Response(`${refusal}\n`, { status: 403 });
   }
 
-  /** A 404 for a gRPC call would tell its client that the method is unknown. */
+  /** Returns the HTTP/1 handler. It answers gRPC calls with 505, because a 404 would be read as "unknown method". */
   #http1Handler(socket: ByteStream): HttpHandler {
     return (request) => {
       const isCall = request.method === "POST" && isGrpc(request.header("content-type"));
@@ -270,7 +274,7 @@ export class GrpcServer {
     return connection;
   }
 
-  /** Returns false if the connection is beyond the limit, and must close. */
+  /** Dispatches a new request. Returns false if the connection is over the connection limit, and must close. */
   #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): boolean {
     const refusal = socket.refusal ?? null;
     const head = requestHead(fields);
@@ -330,7 +334,7 @@ function awaitsServer(received: Buffer): boolean {
   return true;
 }
 
-/** "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */
+/** Matches "application/grpc", also with a suffix such as "+proto", but not "application/grpc-web". */
 function isGrpc(contentType: string | null): boolean {
   if (contentType === "application/grpc") return true;
   return contentType !== null && /^application\/grpc(?:$|[+;])/.test(contentType);

@@ -14,7 +14,7 @@ const OWN_TURNS = new TurnQueue();
  */
 export type ServeStream = (stream: ServerStream) => Promise<void>;
 
-/** Streams wait in `turns` between two messages. Without it, 1.5 MB of empty messages stopped a server for seconds. */
+/** Returns a streaming method. It yields to `turns` between messages, so that a flood of empty ones cannot stall the server. */
 export function streaming(serve: ServeStream, turns: TurnQueue = OWN_TURNS): Method {
   return (call) => {
     const stream = new ServerStream(call, turns);

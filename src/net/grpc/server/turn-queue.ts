@@ -3,20 +3,20 @@ import { firstWhere } from "../../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TURN_MS = 5;
 
-/** A rest ends after so many turns, or sooner if they have much other work. */
+/** The pause after bulk work (`rest`) lasts at most this many turns of the event loop, and at most about REST_MS. */
 const REST_TURNS = 3;
 const REST_MS = 1;
 
-/** Tasks do not rest before they have run so many times as long as the other work between two of their turns. */
+/** Tasks pause only after running this many times as long as the event loop's other work, so that they are not starved. */
 const TASK_SHARE = 2;
-/** The time of that other work is the shortest of so many pauses. */
+/** The event loop's other work is estimated as the shortest of this many recent gaps between runs of tasks. */
 const COMPARED_PAUSES = 12;
 
 export interface Task {
   run(): void;
 }
 
-/** The time and the event loop. A simulator has its own. */
+/** Abstracts time and the event loop, so that the simulator can replace them. */
 export interface TurnClock {
   nowMs(): number;
   setTimer(delayMs: number, action: () => void): { cancel(): void };
@@ -36,23 +36,25 @@ const EVENT_LOOP: TurnClock = {
 /** The tasks of one owner. */
 interface Lane {
   readonly tasks: Task[];
-  /** How long its tasks have run. A lane that was idle begins with the time of those that were not. */
+  /** The owner's virtual runtime. After being idle it is raised to that of the active owners, so idling earns no credit. */
   usedMs: number;
 }
 
 /**
- * Runs tasks for a few milliseconds in each turn of the event loop. Between turns the process reads its sockets and runs its
- * timers. Without a limit, requests that arrive together would delay everything else until all of them are served.
+ * A fair scheduler that runs tasks for a few milliseconds in each turn of the event loop. Between turns the process
+ * reads its sockets and runs its timers, so a burst of requests cannot delay everything else.
  *
- * The tasks of one owner, such as a connection, run in order. The owner that has had least time is next, so one that asks for
- * little does not wait for those that ask for much.
+ * The tasks of one owner, such as a connection, run in order. The owner that has used the least time runs next.
+ *
+ * Example: A has queued 1,000 tasks of 1 ms, of which five run per turn. When B adds one task, it runs first in the
+ * next turn, instead of a second later.
  */
 export class TurnQueue {
   readonly clock: TurnClock;
   readonly #lanes = new WeakMap<object, Lane>();
   /** The lanes with tasks, in the order of `usedMs`. */
   readonly #due: Lane[] = [];
-  /** `usedMs` of the lane that ran last, before it did. */
+  /** The scheduler's virtual time: the `usedMs` that the most recently run lane had when it was picked. */
   #usedMs = 0;
   #running: Lane | null = null;
   /** When the time for tasks in this turn is over; null: no task has run in it. */
@@ -60,7 +62,7 @@ export class TurnQueue {
   #restingTurns = 0;
   /** When tasks ran last. */
   #leftAtMs = 0;
-  /** The last pauses between turns with tasks. A busy system pauses the whole process in most of them. */
+  /** The recent gaps between runs of tasks. Only the shortest is used, because on a busy machine most include preemption. */
   readonly #pausesMs: number[] = Array.from({ length: COMPARED_PAUSES }, () => 0);
   readonly #nextTurn = (): void => {
     const pauseMs = this.clock.nowMs() - this.#leftAtMs;
@@ -94,8 +96,8 @@ export class TurnQueue {
   }
 
   /**
-   * Runs no more tasks in this turn and the next few, unless other work fills those. It follows bulk work, which gains nothing from long
-   * turns. A write of another client takes two or three turns at each server that it passes, and would wait in each.
+   * Pauses tasks for the rest of this turn and the next few, unless other work fills those. Called after bulk work:
+   * another client's write needs two or three turns at each server, and would otherwise wait behind bulk work in each.
    */
   rest(): void {
     const startMs = this.#turnEndsAtMs() - TURN_MS;

@@ -10,12 +10,12 @@ import { CALL_BYTES } from "./call-memory.ts";
  */
 export type ServeUnary = (request: Buffer, call: ServerCall) => void;
 
-/** Returns how large the answer to a request may be expected to be, if it is made before the client has room for it. May throw GrpcError. */
+/** Estimates the size of a response that is built in memory before it can be sent. May throw GrpcError. */
 export type AnswerSize = (request: Buffer) => number;
 
 /**
- * Returns a method that takes one message and answers with one. With a queue, the request is served when there is room and it is its
- * turn; without, as soon as it has arrived. A method that waits for other calls of its server must be `streaming`.
+ * Returns a unary method. With a `queue`, each request waits for memory and is scheduled fairly; without one, it is
+ * served at once. A method that waits for other calls to the same server must use `streaming` instead.
  */
 export function unary(
   serve: ServeUnary,
@@ -31,7 +31,7 @@ class UnaryCall implements CallHandler, Task {
   readonly #call: ServerCall;
   readonly #serve: ServeUnary;
   readonly #queue: TurnQueue | null;
-  /** Counted in the memory of the connection: the client may never end the call, and then it is never served. */
+  /** The buffered request. It is charged to the connection's memory, because the client may never finish the call. */
   #request: Buffer | null = null;
 
   readonly #answerSize: AnswerSize | null;
@@ -54,7 +54,7 @@ class UnaryCall implements CallHandler, Task {
     this.#request = message;
     if (!this.#call.isOver) this.#call.record.request = message;
     this.#call.hold(message.length);
-    // Some clients need a window even to say that nothing follows.
+    // Some clients need an open window even to send an empty END_STREAM frame.
     this.#call.allowMore();
   }
 

@@ -1,4 +1,4 @@
-/** What a certificate needs besides the signature of a trusted CA. */
+/** Checks certificates against allowed names and revocation lists. */
 import type { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { isIP } from "node:net";
@@ -94,7 +94,7 @@ function isRevoked(
 }
 
 export function commonNameOf(certificate: X509Certificate): string {
-  // Of several common names, Go takes the last.
+  // If there are several common names, use the last one, as Go and therefore etcd do.
   return [certificate.toLegacyObject().subject?.CN ?? ""].flat().at(-1) ?? "";
 }
 

@@ -2,7 +2,7 @@
 import type { X509Certificate } from "node:crypto";
 import { childrenOf, fieldsOf, type Element } from "./tls-der.ts";
 
-/** For the handshake. By default, the TLS library also takes SHA-1 in TLS 1.2. */
+/** The signature algorithms allowed in the handshake. The TLS library's default would also allow SHA-1 in TLS 1.2. */
 export const HANDSHAKE_SIGNATURES: string = [
   ...["SHA256", "SHA384", "SHA512"].flatMap((hash) =>
     ["ECDSA", "RSA-PSS", "RSA"].map((key) => `${key}+${hash}`),
@@ -10,7 +10,7 @@ export const HANDSHAKE_SIGNATURES: string = [
   "ed25519",
 ].join(":");
 
-/** All patterns are for the content of an AlgorithmIdentifier, in hexadecimal DER. */
+/** The accepted certificate signatures. Each pattern in this file matches the content of an AlgorithmIdentifier, in hex DER. */
 const SIGNATURES: readonly RegExp[] = [
   // ECDSA and RSA with SHA-256, SHA-384 or SHA-512, and Ed25519.
   /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06032b6570$)/,
@@ -23,7 +23,7 @@ const SIGNATURES: readonly RegExp[] = [
   }),
 ];
 const RSA_KEY = /^06092a864886f70d010101/;
-/** P-256, P-224, P-384 and P-521. */
+/** Matches ECDSA keys on P-256, P-224, P-384 and P-521. */
 const NIST_KEY = /^06072a8648ce3d0201(?:06082a8648ce3d030107|06052b8104002[123])$/;
 const ED25519_KEY = /^06032b6570$/;
 

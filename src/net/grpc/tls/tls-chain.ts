@@ -13,7 +13,7 @@ import { algorithmProblem } from "./tls-algorithms.ts";
 import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
 import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
 
-/** What the other side of the connection is. */
+/** The role for which the other side's certificate must be valid. */
 export type Purpose = "server" | "client";
 
 /** A certificate, followed by its issuers. */
@@ -47,7 +47,7 @@ const WRONG_CA: ReadonlySet<string> = new Set([
   "SELF_SIGNED_CERT_IN_CHAIN",
   "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
 ]);
-/** The TLS library has verified the chain. Callers compare the host themselves. */
+/** This error means that the chain is valid and only the host name differs, which callers check themselves. */
 const WRONG_HOST = "ERR_TLS_CERT_ALTNAME_INVALID";
 
 const HOW_TO_ALLOW = "until it is replaced, give the refusing process --allow-weak-certificates";
@@ -57,8 +57,9 @@ const MAX_PRESENTED = 8;
 const MAX_SIGNATURES = 32;
 
 /**
- * For each list of trusted CAs, the fingerprints of presented chains in which nothing is weak. That does not change with time, and finding
- * it out takes a tenth of a connection's CPU time. The library still verifies each handshake. A full set is emptied.
+ * Caches, for each list of trusted CAs, the fingerprints of chains without weak algorithms. That check costs a tenth of
+ * a connection's CPU time, and its result never changes. The TLS library still verifies each handshake. A full cache is
+ * cleared.
  */
 const strongChains = new WeakMap<Chain, Set<string>>();
 const MAX_STRONG_CHAINS = 1024;
@@ -153,7 +154,10 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
   }
 }
 
-/** Returns whether the chain has one of the three features at the top of this file, and the library's error is the one for it. */
+/**
+ * Returns whether the TLS library's error is a known false rejection: anyExtendedKeyUsage, IP name constraints, or two
+ * CAs with one name.
+ */
 function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
@@ -164,7 +168,7 @@ function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean
   return WRONG_CA.has(libraryError) && chain.slice(1).some(hasNamesake);
 }
 
-/** Each certificate of `chain` is signed by the next one, and the last one is trusted. */
+/** Checks the validity periods, usages and constraints of a chain whose signatures are verified. Returns the problem, or null. */
 function chainProblem(chain: Chain, purpose: Purpose): string | null {
   const all = chain.map(fieldsOf);
   for (const [at, certificate] of chain.entries()) {
@@ -204,7 +208,7 @@ function usagesOf({ extensions }: Pick<CertificateFields, "extensions">): Readon
     : new Set(childrenOf(usages.value).map(({ content }) => content.toString("hex")));
 }
 
-/** `casBelow` is the number of CAs between this one and the leaf. */
+/** Checks that an issuer is a CA and allows this path length. `casBelow` counts the CAs between it and the leaf. */
 function issuerProblem(
   { ca }: X509Certificate,
   { extensions }: CertificateFields,

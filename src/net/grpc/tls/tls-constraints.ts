@@ -1,4 +1,7 @@
-/** The name constraints of a CA (RFC 5280 §4.2.1.10). Those for host names and IP addresses are compared; others allow no name of their type. */
+/**
+ * Checks a CA's name constraints (RFC 5280 §4.2.1.10) for host names and IP addresses. A constraint of another type
+ * rejects all names of that type.
+ */
 import { childrenOf, EXTENSION, type CertificateFields, type Element } from "./tls-der.ts";
 
 const PERMITTED = 0xa0;
@@ -51,7 +54,10 @@ function isComparable({ tag, content }: Element): boolean {
   return tag === ADDRESS || (tag === HOST && WELL_FORMED_HOST.test(content.toString("latin1")));
 }
 
-/** `mayBePart`: it is enough that `base` covers one of the hosts that a wildcard stands for. */
+/**
+ * Returns whether a name falls within a constraint. With `mayBePart`, a wildcard name matches if any host that it
+ * covers does.
+ */
 function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
   // The base is an address followed by its mask.
   if (tag === ADDRESS)

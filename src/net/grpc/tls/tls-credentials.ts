@@ -13,11 +13,14 @@ export interface TlsFiles {
   readonly cert: string | null;
   /** The private key of `cert`. */
   readonly key: string | null;
-  /** The CAs that sign the certificates of others. */
+  /** The CA bundle that verifies the other side's certificate. */
   readonly ca: string;
 }
 
-/** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
+/**
+ * The allowed TLS versions and algorithms. The default is TLS 1.2 and later with the runtime's ciphers. `ciphers`
+ * affects only TLS 1.2.
+ */
 export type TlsProtocol = Pick<
   SecureContextOptions,
   "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs" | "secureOptions"
@@ -25,11 +28,11 @@ export type TlsProtocol = Pick<
 
 export interface CertificateEnd {
   readonly file: string;
-  /** Since the epoch. */
+  /** The expiry time, in milliseconds since the epoch. */
   readonly endMs: number;
 }
 
-/** How long new files may stay unnoticed. */
+/** The minimum interval between reloads of the certificate files. */
 const READ_INTERVAL_MS = 1000;
 
 const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/gm;
@@ -45,7 +48,7 @@ export class TlsCredentials implements ChainPolicy {
   readonly #protocol: TlsProtocol;
   #texts: readonly string[];
   #context: SecureContext;
-  /** null: nothing has needed them yet. */
+  /** These three are parsed on first use, and reset to null when the files change. */
   #trusted: Chain | null = null;
   #intermediates: Chain | null = null;
   #ends: readonly CertificateEnd[] | null = null;
@@ -80,13 +83,13 @@ export class TlsCredentials implements ChainPolicy {
     return this.#files.cert !== null;
   }
 
-  /** What a new connection needs. */
+  /** The TLS context for a new connection. Reloads the files if that is due. */
   get context(): SecureContext {
     if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
     return this.#context;
   }
 
-  /** The CAs of `context`. */
+  /** The trusted CA certificates currently in use. */
   get trusted(): Chain {
     this.#trusted ??= certificatesIn(this.#texts[0]);
     return this.#trusted;
@@ -97,7 +100,10 @@ export class TlsCredentials implements ChainPolicy {
     return this.#intermediates;
   }
 
-  /** When the files in use expire. Of several CAs, the last one counts that has signed the certificate, or else the last of all. */
+  /**
+   * The expiry of the certificate file and of the CA file. For a CA bundle, that is the latest expiry among the
+   * certificate's issuers, or among all CAs if none is an issuer.
+   */
   get ends(): readonly CertificateEnd[] {
     if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
     if (this.#ends !== null) return this.#ends;
@@ -124,7 +130,7 @@ export class TlsCredentials implements ChainPolicy {
       this.#failures = 0;
     } catch (error) {
       this.#failures += 1;
-      // Once may happen: the certificate was replaced a moment before its key.
+      // Report only the second failure in a row: one is normal if the certificate is replaced just before its key.
       if (this.#failures === 2) this.#onProblem(describeError(error));
     }
   }
@@ -150,7 +156,7 @@ function contextOf(
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
-  // The TLS library serves with such a certificate only if it is for RSA.
+  // Reject early: without the digitalSignature usage, the TLS library can serve only with an RSA key.
   if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }

@@ -32,7 +32,7 @@ interface Extension {
 export interface CertificateFields {
   /** The content of the signature's AlgorithmIdentifier, in hexadecimal digits. */
   readonly algorithm: string;
-  /** As `RevokedSerials.issuer`. */
+  /** The issuer's name, normalized for comparison with `RevokedSerials.issuer`. */
   readonly issuer: string;
   /** The SubjectPublicKeyInfo. */
   readonly publicKey: Element | undefined;
@@ -41,13 +41,16 @@ export interface CertificateFields {
 
 /** One revocation list. */
 export interface RevokedSerials {
-  /** The common name, or else all values of the name. Tools differ in how they copy the rest from the certificate of the CA. */
+  /**
+   * The issuer's common name, or all its name's values if it has none. Tools differ in how they copy the other
+   * attributes from the CA.
+   */
   readonly issuer: string;
-  /** As `serialKey` writes them. */
+  /** The revoked serial numbers, normalized by `serialKey`. */
   readonly serials: ReadonlySet<string>;
 }
 
-/** Throws if the certificate is malformed. */
+/** Parses the fields that `X509Certificate` does not expose. Throws if the certificate is malformed. */
 export function fieldsOf({ raw }: X509Certificate): CertificateFields {
   const fields = signedFields(elementsOf(raw)[0]);
   const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE);
@@ -58,7 +61,7 @@ export function fieldsOf({ raw }: X509Certificate): CertificateFields {
     if (extensions.has(name)) throw new Error("it has an extension twice");
     extensions.set(name, {
       isCritical: rest.length > 1 && rest[0]?.content[0] !== 0,
-      // Not read ahead, because private extensions need not be DER.
+      // Parse lazily, because private extensions need not be valid DER.
       get value(): Element | undefined {
         return childrenOf(rest.at(-1))[0];
       },
@@ -98,7 +101,7 @@ const NO_LIST = "it is no certificate revocation list";
 
 function serialsOf(list: Element): readonly string[] {
   const fields = signedFields(list);
-  // The entries follow the times of this list and of the next one. A certificate has its times one level deeper.
+  // A CRL's entries follow thisUpdate and nextUpdate. A certificate has no times at this level, so it is rejected here.
   const lastTime = fields.findLastIndex(({ tag }) => TIMES.has(tag));
   if (lastTime < 0) throw new Error(NO_LIST);
   const entries = fields[lastTime + 1];

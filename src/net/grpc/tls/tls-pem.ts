@@ -1,4 +1,4 @@
-/** Reads PEM files as any editor saves them. */
+/** Reads PEM files, also in UTF-16 or with byte order marks. */
 import { readFileSync } from "node:fs";
 import { decodeText } from "../../../base/text-encoding.ts";
 

@@ -1,4 +1,4 @@
-/** Ports with TLS. */
+/** Accepts TLS connections, and verifies client certificates. */
 import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
@@ -15,9 +15,9 @@ export interface ServerTls {
   readonly needsClientCertificate: boolean;
   /** Serve clients without TLS, too. */
   readonly allowsPlain: boolean;
-  /** With `needsClientCertificate`. Default: any. */
+  /** The names that a client certificate must match, if one is required. By default any name is accepted. */
   readonly allowedNames?: AllowedNames | undefined;
-  /** With `needsClientCertificate`. Default: none. */
+  /** The revocation list for client certificates, if one is required. By default there is none. */
   readonly revoked?: RevocationList | undefined;
   /** With `needsClientCertificate`: returns why a certificate is refused from an IP address; null: it is not. Must not reject. */
   readonly sourceRefusal?:
@@ -29,16 +29,19 @@ export const TLS_START = 0x16;
 
 const PROTOCOLS = Buffer.from("\x02h2\x08http/1.1", "latin1");
 
-/** A ClientHello takes about 2 KB, and its client then waits for the answer. */
+/** The limit on bytes buffered before the handshake starts. A ClientHello is about 2 KB, and the client then waits. */
 const MAX_HELLO_BYTES = 16_384;
 
-/** A thousand handshakes that arrived together delayed heartbeats by 160 ms, and beginning one needs no certificate. */
+/**
+ * Spreads TLS handshakes over turns of the event loop. Anyone can start one, and 1,000 at once would delay heartbeats
+ * by 160 ms.
+ */
 const handshakes = new TurnQueue();
 
 /** The bytes of connections whose handshake is queued. */
 const hellos = new WeakMap<TcpSocket, Buffer>();
 
-/** Enough for the headers of a first request, whose answer tells the client why it is refused. */
+/** The bytes read from a rejected client: enough for its first request's headers, so that the response can give the reason. */
 const MAX_REFUSED_BYTES = 4096;
 
 const refused = new TurnQueue();
@@ -46,7 +49,7 @@ const refused = new TurnQueue();
 /** How many bytes refused connections have sent. */
 const refusedBytes = new WeakMap<TcpSocket, number>();
 
-/** What connections have sent while their source is checked. They are paused, so it is little. */
+/** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
 const held = new WeakMap<TcpSocket, Buffer[]>();
 
 /** Like `listenTcp`, but the connections use TLS, or are refused. */
@@ -78,7 +81,10 @@ export function listenTls(
   });
 }
 
-/** Passes received bytes on. Refused connections get few, and in turns: malformed frames on 200 of them stopped a leader for 3 s. */
+/**
+ * Delivers received bytes. Those of rejected clients are truncated and queued, so that malformed frames cannot stall
+ * the server.
+ */
 function deliver(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
   const waiting = held.get(connection);
@@ -128,12 +134,13 @@ function startTls(
     // We refuse these clients ourselves, with a message. Bun would just close the connection.
     rejectUnauthorized: false,
   };
-  // `node:tls` uses `secureContext`, `isServer` and `initialData`, too. The types of Bun do not have them.
+  // `secureContext`, `isServer` and `initialData` are missing from Bun's types, but its `node:tls` passes them the same
+  // way.
   const options = { tls: tls as TLSOptions, isServer: true, initialData: firstBytes, data: connection };
   const upgrade: TLSUpgradeOptions<TcpSocket> = { ...options, socket: handler };
   const [encrypted, decrypted] = socket.upgradeTLS(upgrade);
   connection.secured(decrypted);
-  // It still reports what arrives, encrypted. Nothing listens to that.
+  // The raw socket keeps emitting ciphertext, so attach it to a dummy stream without listeners.
   encrypted.data = new TcpSocket(encrypted);
   encrypted.data.hasBegun = true;
 }
@@ -148,7 +155,7 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
       else if (error !== null && !hasLeft(error)) socket.data.emit("error", error);
     },
     error(socket, error) {
-      // Any other error was thrown by one of the other functions.
+      // An error other than a TLS protocol error is a bug in a handler, and must end the process.
       if (breaksProtocol(error)) socket.data.emit("error", error);
       else setImmediate(() => raise(error));
     },

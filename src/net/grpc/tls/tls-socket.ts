@@ -2,7 +2,10 @@
 import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket } from "bun";
 
-/** Healthy clients also leave during a handshake, as kube-apiserver does at its start. One that objects to something sends an alert. */
+/**
+ * Returns whether the peer simply disconnected during the handshake. Healthy clients such as kube-apiserver do; a real
+ * failure sends an alert.
+ */
 export function hasLeft(error: Error): boolean {
   return "code" in error && error.code === "ECONNRESET";
 }
@@ -18,7 +21,7 @@ interface WithChain {
 
 /** Returns the certificate of the other side, with its issuers. */
 export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificate | undefined {
-  // `node:tls` uses the parameter, too. The types of Bun do not have it.
+  // This parameter is missing from Bun's types, but its `node:tls` passes it the same way.
   return (socket as unknown as WithChain).getPeerCertificate(false);
 }
 

@@ -9,8 +9,8 @@ export interface NameService {
 }
 
 /**
- * Returns whether a certificate is for the address. One without names and addresses is for
- * all. `knownHosts` are tried for wildcards, because many networks cannot look up the names of an address.
+ * Returns whether a certificate's alternative names match the source address. A certificate without any matches every
+ * address. Wildcards are also checked through `knownHosts`, because many networks have no reverse DNS.
  */
 export async function isForSource(
   certificate: X509Certificate,
@@ -20,7 +20,7 @@ export async function isForSource(
 ): Promise<boolean> {
   const address = source.replace(/%.*/, "");
   if (isIP(address) !== 0 && isForHost(certificate, address)) return true;
-  // An entry with a comma is in quotes, and has that comma escaped.
+  // Splitting at commas is safe, because a comma within an entry is escaped.
   const entries = certificate.subjectAltName?.split(", ") ?? [];
   const names = entries.flatMap((entry) => /^DNS:(.*)$/.exec(entry)?.[1]?.toLowerCase() ?? []);
   if (names.length === 0) return !entries.some((entry) => entry.startsWith("IP Address:"));

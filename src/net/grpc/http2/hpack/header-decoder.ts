@@ -15,7 +15,7 @@ import { DEFAULT_TABLE_BYTES, HeaderField, HeaderTable } from "./header-table.ts
 /** The fields of one header block. */
 export interface HeaderList {
   readonly fields: readonly HeaderField[];
-  /** As RFC 7541 §4.1 counts. If this is above the decoder's limit, `fields` is incomplete. */
+  /** The list's size as defined in RFC 7541 §4.1. If it exceeds the decoder's limit, `fields` is incomplete. */
   readonly byteLength: number;
   /** Whether HTTP/2 allows all of the fields. */
   readonly isValid: boolean;
@@ -57,10 +57,11 @@ export class HeaderDecoder {
       const field = this.#field(first);
       byteLength += field.byteLength;
       isValid &&= field.isValid;
-      // One byte can stand for a field of 4 KB. The rest is decoded to keep the table right, but not kept.
+      // Guard against HPACK bombs: one byte can expand to 4 KB. Fields over the limit update the table, but are
+      // dropped.
       if (byteLength <= this.#maxListBytes) fields.push(field);
     }
-    // An idle connection keeps nothing of what the socket delivered.
+    // Drop the reference, so that an idle connection does not keep the read buffer alive.
     this.#bytes = NO_BYTES;
     return { fields, byteLength, isValid };
   }

@@ -6,7 +6,7 @@ export type FixedFields = readonly HeaderField[];
 
 export class HeaderEncoder {
   readonly #table = new HeaderTable();
-  /** The blocks of fixed fields as the table stands: each is a few bytes that refer to it. */
+  /** Caches the encoded block of each set of fixed fields. Cleared whenever the dynamic table changes. */
   readonly #blocks = new Map<FixedFields, Buffer>();
   /** The smallest table size since the last block if the peer must be told that the size changed, else null. */
   #smallestBytes: number | null = null;
@@ -33,7 +33,7 @@ export class HeaderEncoder {
     const bytes: number[] = [];
     let isStable = true;
     if (this.#smallestBytes !== null) {
-      // Both sizes are due: the smallest one decided which fields the table has lost (RFC 7541 §4.2).
+      // Signal the smallest size as well as the final one, so that the peer evicts the same fields (RFC 7541 §4.2).
       if (this.#smallestBytes < this.#table.maxBytes) integer(bytes, 0x20, 5, this.#smallestBytes);
       integer(bytes, 0x20, 5, this.#table.maxBytes);
       this.#smallestBytes = null;
@@ -48,7 +48,7 @@ export class HeaderEncoder {
         if (index === 0) text(bytes, field.name);
         text(bytes, field.value);
         this.#table.add(field);
-        // Every index after the static table has moved.
+        // Adding a field shifts all dynamic indexes, which invalidates the cached blocks.
         this.#blocks.clear();
         isStable = false;
       }

@@ -31,7 +31,7 @@ export class HeaderField {
     this.isValid = this.hasValidName && !INVALID_VALUE.test(value) && (name !== "te" || value === "trailers");
   }
 
-  /** What the field counts in a table or in a limit on headers (RFC 7541 §4.1). */
+  /** The field's size for table and header limits (RFC 7541 §4.1). */
   get byteLength(): number {
     return this.name.length + this.value.length + 32;
   }
@@ -107,12 +107,12 @@ www-authenticate`
     return new HeaderField(name, value.join(" "));
   });
 
-/** The size that both ends start with. We never ask for another one. */
+/** The initial size of the HPACK dynamic table. RaftKV never advertises another size. */
 export const DEFAULT_TABLE_BYTES = 4096;
 
 /** The static table, followed by the fields that the encoder added most recently, newest first. */
 export class HeaderTable {
-  /** Oldest first. */
+  /** The dynamic table, oldest field first. */
   readonly #added: HeaderField[] = [];
   #addedBytes = 0;
   #maxBytes = DEFAULT_TABLE_BYTES;

@@ -44,7 +44,7 @@ function buildTree(): Int16Array {
   return tree;
 }
 
-/** Takes the text of most fields before it becomes a string: a buffer for each would take longer than decoding it. */
+/** A shared output buffer, because allocating one per field would take longer than decoding. */
 const SCRATCH = Buffer.alloc(1024);
 
 /** Returns the text that `bytes[start..end)` encodes. Throws ConnectionError if they are not a valid encoding. */
