@@ -1,9 +1,15 @@
-/** The ids with which members and frontends send a write again, so that it takes effect once (C1, kv/retries/sessions.ts). */
+/**
+ * The retry ids with which members and frontends resend a write, so that it takes effect once (rule C1,
+ * kv/retries/sessions.ts).
+ *
+ * Example: router 7 has sent calls 1 to 4, and only 3 is unanswered. Its next write carries "7/5/3": call 5, and the
+ * promise that no call below 3 will be resent. The state machine can then forget the results of calls 1 and 2.
+ */
 import { SequenceMap } from "../base/sequence-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import { parseFrontendCall } from "../engine/kv/commands/write-ids.ts";
 
-/** Metadata of a call that has ids already. */
+/** The metadata key under which a forwarded write carries its retry ids. */
 export const ROUTED_CALL = "raftkv-call";
 
 /** Numbers the writes of one process. */

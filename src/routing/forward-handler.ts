@@ -1,4 +1,4 @@
-/** The leader's side of routing. It serves the other members, and this one, in the same way. */
+/** Serves writes and requests that are routed to the leader, whether they come from a follower or from the leader itself. */
 import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
@@ -13,12 +13,12 @@ import type {
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
-/** Runs at a leader that has just confirmed its leadership. May reject with GrpcError. */
+/** Handles a leader-only request after leadership has been confirmed. May reject with GrpcError. */
 export type Answerer = (body: Buffer, timeoutMs: number, author: string) => Promise<Buffer> | Buffer;
 
-/** Of questions that must not wait while a long entry is applied. */
+/** Hooks for leader-only requests that must not wait while a large entry is applied. */
 export interface Urgency {
-  /** Called when the question reaches a leader, before anything is confirmed or checked. */
+  /** Called as soon as the request reaches the leader, before leadership and permissions are checked. */
   arrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
   needsApplied(body: Buffer): boolean;
@@ -27,11 +27,11 @@ export interface Urgency {
 /** To be called when an admitted command is no longer in flight. */
 export type Ticket = () => void;
 
-/** See api/limits/quota-gate.ts. */
+/** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */
 export interface ProposalGate {
-  /** false: every command passes, and `admit` must not be called. */
+  /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
   readonly isActive: boolean;
-  /** Returns a ticket, or else the error of a Withheld. */
+  /** Returns a release callback if the command is admitted, and otherwise the error for its client, or `LATER`. */
   admit(command: Buffer): Ticket | string;
 }
 
@@ -61,7 +61,10 @@ export class ForwardHandler {
     if (urgency !== null) this.#urgencies.set(topic, urgency);
   }
 
-  /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
+  /**
+   * Proposes a follower's forwarded commands. Throws RaftKvError "invalidArgument" for a malformed one, which would
+   * crash every server.
+   */
   forwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
     const proposals = commands.map(forwardedProposal);
     const last = this.propose(proposals, checkedIndex, reply);

@@ -1,4 +1,4 @@
-/** The messages of leader-link.ts as the calls Forward and AskLeader of raft.proto: both ends. */
+/** Implements LeaderLink over the RPCs Forward and AskLeader, with the conversions for both ends. */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
@@ -18,14 +18,17 @@ import type {
   Silence,
 } from "./leader-link.ts";
 
-/** After this silence, the commands are sent again. A busy leader must not get them twice, and a new one gets them at once anyway. */
+/**
+ * The time without progress after which forwarded commands are resent. It is long to spare a busy leader duplicates; a
+ * new leader gets them at once.
+ */
 const FORWARD_TIMEOUT_MS = 5000;
 
 const REFUSALS: readonly LeaderRefusal[] = ["notLeader", "behind", "overloaded", "diskFull", "diskStalled"];
 
 type Client = RpcClient<"KeyValueStore">;
 
-/** Two connections, so that the renewal of a lease does not wait behind a large write (W5). */
+/** Two connections to the leader, so that a lease renewal does not wait behind a large write. */
 interface Clients {
   readonly id: MemberId;
   readonly writes: Client;
@@ -41,7 +44,7 @@ export class GrpcLink implements LeaderLink {
   readonly #clusterId: string;
   readonly #addressOf: (id: MemberId) => string | null;
   readonly #connect: (address: string, id: MemberId) => Clients;
-  /** Of the server that was last taken for the leader. */
+  /** The connections to the most recently known leader. */
   #clients: Clients | null = null;
 
   /** `addressOf` returns "host:port"; null for a server that is no member. */
@@ -106,7 +109,7 @@ export class GrpcLink implements LeaderLink {
     });
   }
 
-  /** Calls in flight still end. */
+  /** Closes the connections gracefully: calls in flight still complete. */
   close(): void {
     this.#clients?.writes.close();
     this.#clients?.leaderRequests.close();
@@ -122,7 +125,8 @@ export class GrpcLink implements LeaderLink {
 
   #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
-    // A connection keeps its first proof of the secret, which may be from before the leader's start.
+    // Reconnect after a denial: the connection's proof of the cluster secret may predate the leader's start, and so be
+    // invalid.
     const isCurrent = client === this.#clients?.writes || client === this.#clients?.leaderRequests;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
@@ -154,7 +158,7 @@ export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<Wi
 function fromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
   const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
   const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
-  // A later release may know more reasons.
+  // Treat an unknown refusal from a later release as "overloaded", which is retried.
   const refusal =
     reply.refusal === "" ? null : (REFUSALS.find((each) => each === reply.refusal) ?? "overloaded");
   const answer = status === STATUS.ok ? reply.answer : new GrpcError(status, error, [], reply.reason);

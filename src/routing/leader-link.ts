@@ -5,19 +5,19 @@ import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
 interface Checked {
-  /** The sender has checked its callers' rights after it had applied this entry. */
+  /** The sender's applied index when it authorized the callers. */
   readonly checkedIndex: LogIndex;
 }
 
 /** Asks the leader to append commands to its log. */
 export interface Forward extends Checked {
-  /** At least one, each with the ids of a routed call. */
+  /** One or more encoded commands, each with its retry ids. */
   readonly commands: readonly Buffer[];
-  /** Lets the leader send it the entries at once (R13). */
+  /** The forwarding member, so that the leader replicates these entries to it without delay. */
   readonly from?: MemberId | undefined;
 }
 
-/** Why a leader has done nothing. */
+/** The reason why the leader refused a request without acting on it. */
 export type LeaderRefusal =
   | "notLeader"
   /** The rights may have changed after `checkedIndex`. */
@@ -30,42 +30,42 @@ interface Refusable {
   readonly refusal: LeaderRefusal | null;
   /** The least `checkedIndex` that the leader accepts. */
   readonly rightsIndex: LogIndex;
-  /** An entry that is committed. */
+  /** A committed log position, from which the sender can advance its commit index without waiting for a heartbeat. */
   readonly committed: SnapshotPosition | null;
 }
 
-/** In place of an error: the quotas cannot decide on the command yet. */
+/** The error value which means that the quota check cannot decide yet, so the command should be retried. */
 export const LATER = "";
 
 /** A command that a quota has kept out of the log. Only from cluster version 3 on. */
 export interface Withheld {
-  /** Its position in the message. */
+  /** The command's index in the forwarded batch. */
   readonly at: number;
-  /** For its client, or LATER. */
+  /** The error for the client, or `LATER` if the command should be retried. */
   readonly error: string;
 }
 
-/** Sent when the accepted commands are applied at the leader, or when it gives up on them. Then `committed` is null. */
+/** Sent when the leader has applied the accepted commands, or has given up on them, in which case `committed` is null. */
 export interface ForwardReply extends Refusable {
-  /** So many of the first commands were appended, except those in `withheld`. `refusal` is about the others. */
+  /** How many leading commands were accepted. All but those in `withheld` were appended. `refusal` applies to the remainder. */
   readonly accepted: number;
   readonly withheld?: readonly Withheld[] | undefined;
 }
 
 /** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */
 export interface LeaderRequest extends Checked {
-  /** Selects the answerer: see `ForwardHandler.serve`. */
+  /** Selects the handler that was registered with `ForwardHandler.serve`. */
   readonly topic: string;
   readonly body: Buffer;
   readonly timeoutMs: number;
-  /** Of a change. See engine/kv/history/author.ts. */
+  /** The user and client address to record for a change (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
-  /** The follower that asks, which thereby confirms the leadership (L6). */
+  /** The requesting follower and its term. The request counts as that follower's acknowledgement of the leader. */
   readonly asker?: Asker | undefined;
 }
 
 export interface LeaderReply extends Refusable {
-  /** Without meaning after a refusal. */
+  /** The handler's result. Meaningless if `refusal` is set. */
   readonly answer: Buffer | GrpcError;
 }
 
@@ -79,8 +79,8 @@ export type Silence =
   | "unimplemented";
 
 /**
- * Each method calls `settle` once, later. A link must not send a message again by itself: a refusal and "unseen" tell the caller that no copy
- * takes effect (C8).
+ * The transport to the leader. Each request calls `settle` once, asynchronously. It must never retry by itself, because
+ * callers take a refusal or "unseen" as a guarantee that the request had no effect.
  */
 export interface LeaderLink {
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;

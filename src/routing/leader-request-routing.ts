@@ -1,4 +1,4 @@
-/** Gets a question to the leader, and to the next one if the term changes before the answer. */
+/** Routes a leader-only request, such as a lease renewal, to the leader. Retries at the next leader if the term changes. */
 import { pause } from "../base/clock.ts";
 import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
@@ -7,21 +7,27 @@ import type { LeaderRequest, LeaderReply, Silence } from "./leader-link.ts";
 import type { Writer } from "./pending-writes.ts";
 import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
 
-/** How long a change waits to be applied here. A member that has been removed never applies its removal. */
+/**
+ * How long to wait for a change to be applied locally. The wait is bounded because a removed member never applies its
+ * removal.
+ */
 const MAX_APPLY_MS = 250;
 
 export interface Asker extends Omit<Writer, "needsLeadership"> {
-  /** A change is not repeated after a doubt: the second attempt could be refused because the first has taken effect (C8). */
+  /**
+   * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
+   * the first attempt succeeded.
+   */
   readonly isChange: boolean;
 }
 
-/** A GrpcError is the leader's. "timedOut": a change may have taken effect. */
+/** The leader's response or error, or a local failure. After "timedOut", a change may still have taken effect. */
 export type LeaderRequestOutcome = Buffer | GrpcError | "denied" | "timedOut";
 
 export class LeaderRequestRouting {
   readonly #parts: RoutingParts;
   readonly #forwardHandler: ForwardHandler;
-  /** Ends the attempts that wait for the leader of `#term`. */
+  /** Callbacks that abort the attempts waiting for the leader of `#term`. */
   readonly #attempts = new Set<(reply: Silence) => void>();
   #term: Term = 0;
 
@@ -64,7 +70,7 @@ export class LeaderRequestRouting {
         this.#attempts.delete(settle);
         resolve(reply);
       };
-      // A change may itself end the term, and only its leader knows the outcome.
+      // A change is not aborted by a new term: it may cause that itself, and only the former leader knows the outcome.
       if (!isChange) this.#attempts.add(settle);
       this.#parts.link.ask(leaderId, leaderRequest, settle);
     });

@@ -7,30 +7,30 @@ import type { Proposal, Unsupported } from "../engine/kv/commands/proposal.ts";
 
 /** In all cases but "done" and "unknown", nothing was written, and nothing will be. */
 export type WriteOutcome =
-  /** Applied on this member. */
+  /** The write was applied on this member. */
   | { readonly kind: "done"; readonly result: CommandResult }
-  /** An attempt may have taken effect, or still may (C2). */
+  /** An attempt may have taken effect, or may still do so. */
   | { readonly kind: "unknown" }
-  /** `isAllowed` has returned false. */
+  /** The caller lacks the required permissions. */
   | { readonly kind: "denied" }
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
   | Unsupported
   | { readonly kind: "overloaded" }
-  /** `error` names the limit. */
+  /** A quota rejected the write. `error` names the limit. */
   | { readonly kind: "overQuota"; readonly error: string }
-  /** `isOfLeader`: the leader has refused it. Otherwise this member cannot save any entry. */
+  /** A disk is full: the leader's if `isOfLeader` is set, and otherwise this member's. */
   | { readonly kind: "diskFull"; readonly isOfLeader?: true }
   | { readonly kind: "stopping" };
 
 /** What routing needs to know of the caller of a write. */
 export interface Writer {
-  /** See engine/kv/history/author.ts. */
+  /** The user and client address to record with the write (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
   readonly deadlineMs: number;
   /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
   isAllowed(): boolean;
-  /** Absent: this member writes for itself. */
+  /** The client's call. Absent for the member's internal writes. */
   readonly caller?: Caller;
   /** The write goes to no other member: it times out as soon as this one does not lead. */
   readonly needsLeadership?: boolean;
@@ -40,7 +40,7 @@ export interface PendingWrite extends Proposal {
   readonly ids: RoutedCall;
   readonly writer: Writer;
   readonly settle: (outcome: WriteOutcome) => void;
-  /** How many attempts were sent and not refused. */
+  /** The number of attempts that may have taken effect: those sent and not refused. */
   doubts: number;
   refusal: LeaderRefusal | null;
   isOver: boolean;
@@ -82,7 +82,7 @@ export class PendingWrites {
     for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });
   }
 
-  /** Ends a write that was not applied here. After a doubt, no refusal is reported as one (C8). */
+  /** Fails a write with `outcome`, or with "unknown" if an earlier attempt may have taken effect. */
   giveUp(write: PendingWrite, outcome: WriteOutcome): void {
     this.#finish(write, write.doubts > 0 ? { kind: "unknown" } : outcome);
   }

@@ -2,7 +2,7 @@ import { ForwardHandler } from "./forward-handler.ts";
 import { LeaderRequestRouting } from "./leader-request-routing.ts";
 import { WriteRouting, type RoutingParts } from "./write-routing.ts";
 
-/** A member's way to the leader, and its side of that when it leads. It stops with the node. */
+/** Routes a member's requests to the leader, and serves routed requests while it leads. Stops with the Raft node. */
 export interface Routing {
   readonly writes: Pick<WriteRouting, "write">;
   readonly leaderRequests: Pick<LeaderRequestRouting, "ask">;

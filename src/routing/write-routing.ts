@@ -1,14 +1,19 @@
 /**
- * Gets the writes that this member has taken into the log, each once.
+ * Routes this member's client writes to the leader, so that each takes effect at most once.
  *
- *   1. A write gets ids, unless a frontend has given it some, and waits for the next turn of the node.
- *   2. The rights of its caller are checked, and all waiting writes go to the leader in one message. The leader refuses them if
- *      the rights may have changed since the entry that this member had applied. Then step 2 is repeated after that change.
- *   3. The leader replies when it has applied them. So this member learns the commit index without waiting for a heartbeat.
- *   4. This member applies the entry, finds the write by its ids, and answers its caller.
+ *   1. A write gets retry ids, unless it already has some, and waits for the Raft node's next turn.
+ *   2. Its caller is authorized, and all waiting writes go to the leader in one message. The leader refuses them if
+ *      permissions may have changed after this member's applied index. Step 2 is then repeated once that change is
+ *      applied here.
+ *   3. The leader replies when it has applied them, so this member learns the commit index without waiting for a
+ *      heartbeat.
+ *   4. This member applies the entry, finds the write by its ids, and responds to its caller.
  *
- * A write is sent again when its message is lost or refused, when the term changes, and when a snapshot has replaced its entry.
- * The state machine recognises the repetition (C1). A leader takes the same steps, without messages.
+ * Example: a follower at applied index 40 authorizes a put, but entry 42 revokes a role. The leader replies "behind"
+ * with index 42. The follower waits until it has applied 42, authorizes the put again, and then resends or denies it.
+ *
+ * A write is resent when its message is lost or refused, when the term changes, and when a snapshot has replaced its
+ * entry. The state machine deduplicates it (rule C1). A leader takes the same steps, without messages.
  */
 import { defined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
@@ -32,18 +37,21 @@ export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
-/** Messages to a near leader without a reply. For a distant one, see Pipeline. */
+/** The limit on unanswered Forward messages. Pipeline allows more on high-latency links. */
 const MAX_IN_FLIGHT = 4;
-/** Fewer writes wait for the reply to the last message, unless they fill one: a message costs as much as several writes. */
+/**
+ * A further message is pipelined only with this many writes, or a full batch of bytes, because it costs as much as
+ * several writes.
+ */
 const MIN_PIPELINED_WRITES = 6;
-/** Writes may wait here for room in the leader's queue: so many times what that holds. */
+/** Pending writes at this member may total this multiple of `maxPendingBytes`, the size of the leader's proposal queue. */
 const WAITING_BYTES_FACTOR = 8;
 
 export interface RoutingParts {
   readonly node: Node;
   readonly clock: Clock;
   readonly link: LeaderLink;
-  /** See CallIds. */
+  /** This process's unique id within retry ids (call-ids.ts). */
   readonly routerId: number;
   readonly limits: Pick<NodeLimits, "maxPendingProposals" | "maxPendingBytes">;
 }
@@ -65,9 +73,9 @@ export class WriteRouting {
   /** Writes on which the quotas could not decide yet. They are queued at the next tick, and hold up no others. */
   readonly #postponed: PendingWrite[] = [];
   #term: Term = 0;
-  /** Nothing is sent before this entry is applied. */
+  /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
   #rightsIndex: LogIndex = 0;
-  /** No write is late before this time. */
+  /** The earliest time at which a pending write can expire. */
   #checkAtMs = Infinity;
   #isPaused = false;
   #isStopped = false;
@@ -126,7 +134,7 @@ export class WriteRouting {
     const { node } = this.#parts;
     const { id, currentTerm, leaderId, diskFull } = node.status();
     if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
-    // This member could not store the entry, and so not answer.
+    // With a full disk, this member could not store and apply the entry, so it could never respond.
     if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
     if (leaderId === null) return;
     while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
@@ -164,7 +172,7 @@ export class WriteRouting {
     return this.#pipeline.isWide ? WIDE_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
   }
 
-  /** The former leader may be frozen, so nothing waits for its replies. */
+  /** Requeues all in-flight writes for the new term, without waiting for the former leader, which may be frozen. */
   #enterTerm(term: Term): void {
     this.#term = term;
     this.#isPaused = false;
@@ -212,7 +220,7 @@ export class WriteRouting {
       if (refusal === "behind") this.#rightsIndex = reply.rightsIndex;
       else if (refusal !== null) this.#isPaused = true;
       if (refusal === "diskFull") {
-        // The leader stops at the first refusal. A deletion behind that is sent again (I8).
+        // The leader stops at the first refusal. Later commands that need no disk space, such as deletions, are resent.
         for (const write of refused.filter(({ bytes }, at) => at === 0 || needsSpace(decodeCommand(bytes))))
           this.#writes.giveUp(write, { kind: refusal, isOfLeader: true });
       }
@@ -229,7 +237,7 @@ export class WriteRouting {
     if (this.#queue.length > 0) node.requestTurn();
   }
 
-  /** Ends or postpones the withheld writes. Returns the others. */
+  /** Fails or postpones the writes that a quota kept out of the log. Returns the rest of the batch. */
   #withhold(batch: Batch, withheld: readonly Withheld[]): Batch {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
@@ -244,7 +252,7 @@ export class WriteRouting {
     const { node } = this.#parts;
     const { appliedIndex } = node;
     if (this.#committed.some(([index]) => index <= appliedIndex)) {
-      // A write that still waits was skipped by a snapshot. Its repetition gets the remembered answer.
+      // A committed write that is still pending was skipped by a snapshot. Resending it fetches the stored result.
       for (const [index, batch] of this.#committed) if (index <= appliedIndex) this.#requeue(batch);
       this.#committed = this.#committed.filter(([index]) => index > appliedIndex);
       if (this.#queue.length > 0) node.wake();
@@ -276,7 +284,8 @@ export class WriteRouting {
         if (!this.#endsIfLate(write, nowMs)) this.#planCheck(write.writer);
     }
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
-    // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.
+    // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
+    // bound.
     this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
     if (this.#writes.count > 0) this.#setTimer();
     if (this.#queue.length > 0) node.wake();
