@@ -1,18 +1,17 @@
 import type { ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
-import { endingOf, isUnknownCall } from "../client-core/meaning.ts";
+import { endingOf, isCertificateRefusal, isUnknownCall, outageOf } from "../client-core/meaning.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
-import { STATUS } from "../net/grpc/status.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { codeOfStatus } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { pathsWhere, RPC } from "../net/methods.ts";
-import type { Channel } from "../client-core/channel.ts";
 import { Connection, type ConnectionSettings } from "../client-core/connection.ts";
-import { Endpoint, type Dialing } from "../client-core/endpoint.ts";
+import type { Dialing, Endpoint } from "../client-core/endpoint.ts";
+import { EndpointPicker, type DialFailure } from "../client-core/endpoint-picker.ts";
 import { KvError } from "../client-core/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
@@ -46,10 +45,8 @@ export class FrontendConnection implements Disposable {
   readonly #maxResponseBytes: number;
   /** The one that was dialed last. */
   #address = "";
-  #channel: Channel | null = null;
   /** For calls that are sent once. */
-  #endpoint: Endpoint | null = null;
-  #connecting: Promise<Endpoint> | null = null;
+  #picker: EndpointPicker | null = null;
   #failover: Connection | null = null;
 
   /**
@@ -104,8 +101,11 @@ export class FrontendConnection implements Disposable {
 
   /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
   async reach(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
-    if (this.#endpoint?.isUsable === true) return this.#endpoint;
-    return (this.#connecting ??= this.#connect(timeoutMs, path).finally(() => (this.#connecting = null)));
+    this.#picker ??= new EndpointPicker(this.#dialing({}), this.#addresses, 0);
+    return (
+      this.#picker.current ??
+      this.#picker.connectFirst(timeoutMs, (failures) => this.#dialError(failures, path))
+    );
   }
 
   /** Returns the connection that moves on when its member fails. It uses `login` when the token of the dialer is refused. */
@@ -134,38 +134,24 @@ export class FrontendConnection implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#endpoint?.abandon();
+    this.#picker?.latest?.abandon();
     this.#failover?.close();
   }
 
-  async #connect(timeoutMs: number, path: string | null): Promise<Endpoint> {
-    const problems: string[] = [];
-    let hasTlsFailed = false;
-    const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
-    for (const address of this.#addresses) {
-      this.#endpoint?.abandon();
-      this.#endpoint = new Endpoint(this.#dialing({}), address, shareMs);
-      const outcome = await this.#endpoint.connect({ deadline: performance.now() + shareMs });
-      if (outcome === "connected") return this.#endpoint;
-      hasTlsFailed ||= (this.#channel?.tlsError ?? null) !== null;
-      // A member that waits for its cluster accepts the connection, and stays silent.
-      const silence = `no answer from ${address} within ${shareMs / 1000} s: nothing was done; ${whereToLook(path)}`;
-      problems.push(
-        this.#whyNoAddress(address) ?? (outcome === "silent" ? silence : this.#whyNotConnected(address)),
-      );
-    }
-    throw new (hasTlsFailed ? TlsRefusal : RaftKvError)("unavailable", problems.join("; "));
+  #dialError(failures: readonly DialFailure[], path: string | null): RaftKvError {
+    const hasTlsFailed = failures.some(({ tlsError }) => tlsError !== null);
+    const problems = failures.map((failure) => this.#whyNotConnected(failure, path));
+    return new (hasTlsFailed ? TlsRefusal : RaftKvError)("unavailable", problems.join("; "));
   }
 
-  #whyNoAddress(address: string): string | null {
+  #whyNotConnected({ address, timeoutMs, tlsError }: DialFailure, path: string | null): string {
     const { resolver } = this.#dialer.network;
     const { host } = splitAddress(address);
-    if (resolver.known(host).length > 0) return null;
-    return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
-  }
-
-  #whyNotConnected(address: string): string {
-    const tlsError = this.#channel?.tlsError ?? null;
+    if (resolver.known(host).length === 0)
+      return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
+    // A member that waits for its cluster accepts the connection, and stays silent.
+    if (timeoutMs !== null)
+      return `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${whereToLook(path)}`;
     if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
     const advice =
       'check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"';
@@ -178,8 +164,7 @@ export class FrontendConnection implements Disposable {
       grpc: grpcJs(),
       dial: (address, round) => {
         this.#address = address;
-        this.#channel = openChannel(address, tls, round, this.#maxResponseBytes);
-        return this.#channel;
+        return openChannel(address, tls, round, this.#maxResponseBytes);
       },
       headersOf: (address) => ({
         ...headers,
@@ -191,14 +176,10 @@ export class FrontendConnection implements Disposable {
   /** `path` null: the call is known to have had no effect. */
   #explained(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#address;
-    const { reason } = endingOf(error);
+    const ending = endingOf(error);
+    const { reason } = ending;
     const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
-    const unanswered = (message: string) => {
-      return path === null || READS.has(path)
-        ? explain("unavailable", `${message}: ${whereToLook(path)}`)
-        : explain("unknownOutcome", `${message}: a change may still take effect`);
-    };
     // Commands refuse empty names themselves.
     if (reason === "noUser") {
       return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
@@ -209,33 +190,27 @@ export class FrontendConnection implements Disposable {
     if (reason === "notProposed") {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
-    switch (error.code) {
-      case STATUS.unavailable:
-        return unanswered(
-          reason === null || reason === "damaged"
-            ? `the connection to ${address} broke before the answer came`
-            : `the cluster did not answer (${details})`,
-        );
-      case STATUS.cancelled:
-      case STATUS.deadlineExceeded:
-        return unanswered(`no answer from ${address} within ${timeoutMs / 1000} s`);
-      case STATUS.unauthenticated: {
-        const hasCertificate = this.#dialer.tls?.credentials.hasCertificate === true;
-        const advice = hasCertificate
-          ? ""
-          : ": give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key";
-        return explain("unavailable", `${address}: ${details}${advice}`);
-      }
-      case STATUS.permissionDenied:
-        return explain("permissionDenied", details);
-      case STATUS.unimplemented:
-        return explain(
-          "failedPrecondition",
-          `${address} is not a frontend, nor a client port of this release: give one with --address`,
-        );
-      default:
-        return explain(codeOfStatus(error.code, reason), `${address}: ${details}`);
+    const outage = outageOf(ending);
+    if (outage !== null) {
+      const message = {
+        timeout: `no answer from ${address} within ${timeoutMs / 1000} s`,
+        connection: `the connection to ${address} broke before the answer came`,
+        cluster: `the cluster did not answer (${details})`,
+      }[outage];
+      return path === null || READS.has(path)
+        ? explain("unavailable", `${message}: ${whereToLook(path)}`)
+        : explain("unknownOutcome", `${message}: a change may still take effect`);
     }
+    const code = codeOfStatus(ending.status, reason);
+    if (isCertificateRefusal(ending) && this.#dialer.tls?.credentials.hasCertificate !== true) {
+      const advice = "give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key";
+      return explain(code, `${address}: ${details}: ${advice}`);
+    }
+    if (isUnknownCall(error)) {
+      const advice = "give one with --address";
+      return explain(code, `${address} is not a frontend, nor a client port of this release: ${advice}`);
+    }
+    return explain(code, code === "permissionDenied" ? details : `${address}: ${details}`);
   }
 }
 

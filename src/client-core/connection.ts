@@ -22,6 +22,7 @@ import {
   type CallOptions,
 } from "./budget.ts";
 import { Endpoint, type Dialing, type Headers } from "./endpoint.ts";
+import { EndpointPicker, PROBE_TIMEOUT } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
 import { failureOf, otherCluster, type Failure } from "./failure.ts";
 import { Replacement } from "./replacement.ts";
@@ -29,8 +30,6 @@ import { RPCS, revisionOf } from "./rpcs.ts";
 import { WriteIds, type WriteId } from "./write-ids.ts";
 
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
-/** Grows with each round of the addresses without an answer, so that a slow link gets through. */
-const PROBE: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /**
  * A rate limit holds a call, and refuses it a third of its time before the deadline, or 2 s. If the refusal arrives too late,
  * the outcome is unknown. So after one refusal, the next attempt needs so many times as long as that one took, within these bounds.
@@ -85,16 +84,10 @@ export class Connection {
   readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   readonly #closing = new AbortController();
   readonly #ids = new WriteIds();
-  #endpoint: Endpoint | null = null;
-  #opening: Promise<Endpoint> | null = null;
+  readonly #picker: EndpointPicker;
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = (): void => {};
-  readonly #first: number;
-  #dials = 0;
-  /** Endpoints that were tried since the last answer, and did not fail at once. */
-  #silences = 0;
-  #openedMs = Infinity;
   /** Of the last answer. */
   #revision = 0;
   /** Of the first answer. Revisions, leases and locks mean nothing in another cluster, so the client stays with this one, or with its standby after a takeover. */
@@ -115,7 +108,8 @@ export class Connection {
     this.#settings = settings;
     this.#replacement = new Replacement(settings.addresses);
     this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
   }
 
   get closed(): AbortSignal {
@@ -136,7 +130,7 @@ export class Connection {
 
   /** The endpoint that calls use now; null if it has failed. */
   get endpoint(): Endpoint | null {
-    return this.#endpoint?.isUsable === true ? this.#endpoint : null;
+    return this.#picker.current;
   }
 
   budgetOf(options: CallOptions = {}): Budget {
@@ -194,8 +188,8 @@ export class Connection {
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;
-    const isRaftKv = this.#endpoint?.isRaftKv === true;
-    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
+    const isRaftKv = this.#picker.latest?.isRaftKv === true;
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
     await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
     if (!isRaftKv) return;
     const byScope = new Map(
@@ -214,14 +208,18 @@ export class Connection {
 
   close(): void {
     this.#closing.abort(new KvError("closed", "the client is closed"));
-    this.#endpoint?.abandon();
+    this.#picker.latest?.abandon();
   }
 
   /** Opens an endpoint only to learn what it is. etcd reports no scope, so its members are known by their cluster id. */
   async #survey(endpoint: Endpoint): Promise<void> {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
-      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE.firstMs));
+      const attempt = await endpoint.send(
+        RPCS.members,
+        {},
+        budgetOf({ signal: this.closed }, PROBE_TIMEOUT.firstMs),
+      );
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
         this.#replacement.recordOwn(endpoint.address);
     }
@@ -288,7 +286,7 @@ export class Connection {
       if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#runOut(call);
       this.#requireTime(budget, call.last);
       if (this.endpoint === null)
-        await within(this.#open(), budget).catch((error: KvError) => {
+        await within(this.#picker.openNext(this.closed), budget).catch((error: KvError) => {
           this.#replacement.recordFailure(error);
           if (call.foreign.length > 0) return;
           if (error.code === "unauthenticated") throw error;
@@ -363,7 +361,7 @@ export class Connection {
       write === null ? {} : this.#prepare(write, endpoint),
     );
     if ("response" in attempt && this.#isOfCluster(attempt.response, endpoint)) {
-      [this.#silences, this.#openedMs] = [0, Infinity];
+      this.#picker.recordAnswer();
       this.#revision = revisionOf(attempt.response) || this.#revision;
       return attempt;
     }
@@ -464,30 +462,5 @@ export class Connection {
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause,
     });
-  }
-
-  /** Connects to the next address. All calls share one attempt. */
-  #open(): Promise<Endpoint> {
-    const open = async (): Promise<Endpoint> => {
-      const { addresses } = this.#settings;
-      this.#endpoint?.abandon();
-      const sinceMs = performance.now() - this.#openedMs;
-      if (sinceMs >= PROBE.firstMs) this.#silences += 1;
-      // Thousands of waiting calls must not connect in turn.
-      else if (sinceMs >= 0) await sleep(RETRY.firstMs * 5 - sinceMs, { signal: this.closed });
-      this.#openedMs = performance.now();
-      const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
-      const dials = this.#dials++;
-      const endpoint = new Endpoint(
-        this.#dialing,
-        addresses[(this.#first + dials) % addresses.length] ?? "",
-        probeMs,
-        Math.floor(dials / addresses.length),
-      );
-      await endpoint.open(this.closed);
-      if (this.closed.aborted) endpoint.abandon();
-      return (this.#endpoint = endpoint);
-    };
-    return (this.#opening ??= open().finally(() => (this.#opening = null)));
   }
 }

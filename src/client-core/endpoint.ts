@@ -7,6 +7,7 @@ import { callUnary, type Attempt } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
 import { failureOf } from "./failure.ts";
+import { endingOf, isCertificateRefusal } from "./meaning.ts";
 import { RPCS } from "./rpcs.ts";
 import { CHECK_MS, Silence } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
@@ -112,6 +113,10 @@ export class Endpoint {
     return (this.#asking ??= this.isRaftKv ? ask() : Promise.resolve());
   }
 
+  get tlsError(): Error | null {
+    return this.#channel.tlsError;
+  }
+
   get isUsable(): boolean {
     const { READY } = this.#dialing.grpc.connectivityState;
     return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
@@ -213,7 +218,7 @@ export class Endpoint {
     if (onTlsFailure === undefined) return null;
     const { tlsError, tlsAdvice } = this.#channel;
     // RaftKV accepts the connection, so that it can tell the client what is wrong.
-    const isRefused = status.code === STATUS.unauthenticated && failureOf(status, this).remedy === null;
+    const isRefused = isCertificateRefusal(endingOf(status));
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined) return null;

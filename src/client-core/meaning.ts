@@ -80,6 +80,18 @@ function byStatus({ status, reason }: Ending, isRaftKv: boolean): Row {
   return ["invalidArgument", "unknown", null];
 }
 
+/** Returns whether the server refuses the client's certificate, or the lack of one. A login does not help then. */
+export function isCertificateRefusal(ending: Ending): boolean {
+  return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
+}
+
+/** Returns why a call got no result: the deadline passed, the connection broke, or a member reported an outage. null: any other error. */
+export function outageOf({ status, reason }: Ending): "timeout" | "connection" | "cluster" | null {
+  if (status === STATUS.cancelled || status === STATUS.deadlineExceeded) return "timeout";
+  if (status !== STATUS.unavailable) return null;
+  return reason === null || reason === "damaged" ? "connection" : "cluster";
+}
+
 /** Reads the error of either transport. */
 export function endingOf(error: GrpcError | ServiceError): Ending {
   if (error instanceof GrpcError)

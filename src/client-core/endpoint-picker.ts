@@ -1,0 +1,99 @@
+/**
+ * Chooses the address that a client connects to, and holds the endpoint there. Concurrent calls share one attempt to connect.
+ *
+ * Example with the addresses A, B and C, all silent: `openNext` gives each of them 1 s in the first round, 2 s in the second, and so on
+ * up to 16 s. `connectFirst` with a timeout of 6 s gives each of them 2 s, and then reports three failures.
+ */
+import { backoffMs, type Backoff } from "../base/backoff.ts";
+import { sleep } from "./budget.ts";
+import { Endpoint, type Dialing } from "./endpoint.ts";
+
+/** The timeout of a probe. It grows with each round of the addresses without an answer, so that a slow link gets through. */
+export const PROBE_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 16_000 };
+/** Without this pause, thousands of waiting calls would each dial as soon as the previous dial has failed. */
+const MIN_DIAL_INTERVAL_MS = 50;
+
+/** Why an address has not accepted a connection. */
+export interface DialFailure {
+  readonly address: string;
+  /** The timeout that passed without an answer; null if the connection failed before it. */
+  readonly timeoutMs: number | null;
+  readonly tlsError: Error | null;
+}
+
+export class EndpointPicker {
+  readonly #dialing: Dialing;
+  readonly #addresses: readonly string[];
+  readonly #firstIndex: number;
+  #endpoint: Endpoint | null = null;
+  #pending: Promise<Endpoint> | null = null;
+  #dials = 0;
+  /** The number of endpoints that were tried since the last answer, and did not fail at once. */
+  #silentDials = 0;
+  #dialedMs = Infinity;
+
+  constructor(dialing: Dialing, addresses: readonly string[], firstIndex: number) {
+    this.#dialing = dialing;
+    this.#addresses = addresses;
+    this.#firstIndex = firstIndex;
+  }
+
+  /** The endpoint that was chosen last, even if it has failed since. */
+  get latest(): Endpoint | null {
+    return this.#endpoint;
+  }
+
+  /** The endpoint that calls use now; null if it has failed. */
+  get current(): Endpoint | null {
+    return this.#endpoint?.isUsable === true ? this.#endpoint : null;
+  }
+
+  /** Resets the backoff, because the cluster has answered a call. */
+  recordAnswer(): void {
+    this.#silentDials = 0;
+    this.#dialedMs = Infinity;
+  }
+
+  /** Opens the next address, for calls that are retried until their deadline. Rejects with KvError. */
+  openNext(closed: AbortSignal): Promise<Endpoint> {
+    return this.#shareAttempt(async () => {
+      this.#endpoint?.abandon();
+      const sinceMs = performance.now() - this.#dialedMs;
+      if (sinceMs >= PROBE_TIMEOUT.firstMs) this.#silentDials += 1;
+      else if (sinceMs >= 0) await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
+      this.#dialedMs = performance.now();
+      const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
+      const endpoint = this.#dial(this.#dials++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      await endpoint.open(closed);
+      if (closed.aborted) endpoint.abandon();
+      return (this.#endpoint = endpoint);
+    });
+  }
+
+  /** Resolves to the first address that accepts a connection, for calls that are sent once. Rejects with `errorOf` after one round. */
+  connectFirst(timeoutMs: number, errorOf: (failures: readonly DialFailure[]) => Error): Promise<Endpoint> {
+    return this.#shareAttempt(async () => {
+      const failures: DialFailure[] = [];
+      const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
+      for (const position of this.#addresses.keys()) {
+        this.#endpoint?.abandon();
+        this.#endpoint = this.#dial(position, shareMs);
+        const outcome = await this.#endpoint.connect({ deadline: performance.now() + shareMs });
+        if (outcome === "connected") return this.#endpoint;
+        const { address, tlsError } = this.#endpoint;
+        failures.push({ address, tlsError, timeoutMs: outcome === "silent" ? shareMs : null });
+      }
+      throw errorOf(failures);
+    });
+  }
+
+  #dial(position: number, probeMs: number): Endpoint {
+    const { length } = this.#addresses;
+    const address = this.#addresses[(this.#firstIndex + position) % length] ?? "";
+    return new Endpoint(this.#dialing, address, probeMs, Math.floor(position / length));
+  }
+
+  #shareAttempt(attempt: () => Promise<Endpoint>): Promise<Endpoint> {
+    return (this.#pending ??= attempt().finally(() => (this.#pending = null)));
+  }
+}
