@@ -1,5 +1,8 @@
 /** Calls the JSON gateway of the frontend or member that has served the page. */
+import { meaningIn } from "../../client-core/meaning.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
+import { explanationOf } from "../../net/wire/etcd-errors.ts";
 import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
 import { messageOf } from "./format.ts";
 
@@ -7,6 +10,11 @@ import { messageOf } from "./format.ts";
 const TOKEN = "raftkv-token";
 
 const TIMEOUT_MS = 40_000;
+
+interface ErrorJson {
+  readonly code?: number;
+  readonly message?: string;
+}
 
 export interface Rights extends Omit<CallerRights, "permissions"> {
   readonly permissions: readonly Permission[];
@@ -25,13 +33,11 @@ export async function post(path: string, request: object, signal: AbortSignal): 
     throw new Error(`RaftKV does not answer at ${location.host}.`, { cause });
   });
   if (response.ok) return response;
-  const failure: { readonly code?: number; readonly message?: string } = await response
+  const { code, message = `RaftKV answers with status ${response.status}.` }: ErrorJson = await response
     .json()
     .catch(() => ({}));
-  throw new Error(
-    failure.message?.replace(/^etcdserver: /, "") ?? `RaftKV answers with status ${response.status}.`,
-    { cause: failure.code },
-  );
+  const cause = code === undefined ? undefined : new GrpcError(code, message);
+  throw new Error(explanationOf(message, null), { cause });
 }
 
 export async function call<Answer>(
@@ -42,16 +48,13 @@ export async function call<Answer>(
   return (await post(path, request, AbortSignal.timeout(timeoutMs))).json();
 }
 
-/** No answer, CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL and UNAVAILABLE. */
-const UNKNOWN_OUTCOMES: ReadonlySet<unknown> = new Set([undefined, 1, 2, 4, 13, 14]);
-
 /** Makes a call that writes. The message of a failure says if the write may have taken effect. */
 export async function write<Answer>(path: string, request: object): Promise<Answer> {
   try {
     return await call<Answer>(path, request);
   } catch (error) {
-    const code = error instanceof Error && typeof error.cause === "number" ? error.cause : undefined;
-    if (!UNKNOWN_OUTCOMES.has(code)) throw error;
+    const meaning = meaningIn(error);
+    if (meaning !== null && meaning.code !== "unavailable") throw error;
     throw new Error(
       `${messageOf(error).replace(/\.$/, "")}. It is unknown whether the change takes effect.`,
       { cause: error },

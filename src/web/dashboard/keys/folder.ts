@@ -1,13 +1,13 @@
 /** Loads the children of one prefix of the tree, and keeps them up to date. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
 import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import type { Child, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
 import { messageOf } from "../format.ts";
 import { listKeys } from "./store.ts";
 
-const UNIMPLEMENTED = 12;
 const TIMEOUT_MS = 40_000;
 const RETRY_MS = 2000;
 const MIN_PAUSE_MS = 300;
@@ -95,7 +95,7 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
     });
     return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
   } catch (error) {
-    if (!(error instanceof Error) || error.cause !== UNIMPLEMENTED) throw error;
+    if (!isUnknownCall(error)) throw error;
     const { keys, count, revision } = await listKeys(range, limit);
     return {
       revision,

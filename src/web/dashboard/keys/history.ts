@@ -1,5 +1,6 @@
 /** Reads the past of keys from the service History of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
+import { isUnknownCall } from "../../../client-core/meaning.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLease, formatMoment } from "../format.ts";
@@ -11,9 +12,6 @@ const PAGE_CHANGES = 1000;
 /** A search for deleted keys stops after so many pages, or so many keys, until the user asks for more. */
 const SEARCHED_PAGES = 20;
 const FOUND_KEYS = 100;
-
-/** The gRPC status from a leader of an earlier release. */
-const UNIMPLEMENTED = 12;
 
 export interface PastChange extends Version {
   /** null: unknown. */
@@ -91,7 +89,7 @@ export function describeStamp(stamp: Stamp | null): string {
 async function readPage(query: object): Promise<History> {
   const page = await call<AsJson<ChangesReply>>("raftkv/Changes", { ...query, newestFirst: true }).catch(
     (cause: unknown) => {
-      if (!(cause instanceof Error) || cause.cause !== UNIMPLEMENTED) throw cause;
+      if (!isUnknownCall(cause)) throw cause;
       throw new Error("The leader runs an earlier release, which cannot show the history.", { cause });
     },
   );

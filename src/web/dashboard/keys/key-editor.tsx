@@ -1,6 +1,7 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
+import { isNamed } from "../../../client-core/meaning.ts";
 import { Alert } from "../alert.tsx";
 import { editableText, formatCount, formatLease, readable, utf8Of } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
@@ -8,9 +9,6 @@ import { useAction } from "../hooks.ts";
 import { KeyHistory } from "./key-history.tsx";
 import { ObjectView } from "../kubernetes/object-view.tsx";
 import { readKey, writeKey, type KeyState, type Version } from "./store.ts";
-
-/** The gRPC status of a put with a lease that has ended. */
-const NOT_FOUND = 5;
 
 /** The content of the text field. */
 interface Draft {
@@ -42,7 +40,7 @@ async function restoreVersion({ key, value, lease }: Version, seen: KeyState): P
   try {
     await writeKey(key, value, null, lease);
   } catch (cause) {
-    if (!(cause instanceof Error) || cause.cause !== NOT_FOUND) throw cause;
+    if (!isNamed(cause, "leaseNotFound")) throw cause;
     const ended = `lease ${formatLease(lease)} has ended`;
     if (!confirm(`The ${ended}. Restore the key without a lease, so that it never expires?`)) {
       throw new Error(`Nothing was written: the ${ended}.`, { cause });

@@ -1,5 +1,6 @@
 /** Reads, writes and watches keys with the API of etcd. */
 import type { ByteString } from "../../../base/byte-string.ts";
+import { isNamed } from "../../../client-core/meaning.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call, post, write } from "../api.ts";
 
@@ -128,7 +129,7 @@ function versionOf({
 /** A standby serves only serializable reads. */
 function readRange(request: object): Promise<RangeJson> {
   return call<RangeJson>("kv/range", request).catch((error: unknown) => {
-    if (!String(error).includes("this cluster is a standby")) throw error;
+    if (!isNamed(error, "standby")) throw error;
     return call<RangeJson>("kv/range", { ...request, serializable: true });
   });
 }
