@@ -1,6 +1,12 @@
 import type { ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
-import { endingOf, isCertificateRefusal, isUnknownCall, outageOf } from "../client-core/meaning.ts";
+import {
+  endingOf,
+  isCertificateRefusal,
+  isUnknownCall,
+  mayHaveApplied,
+  outageOf,
+} from "../client-core/meaning.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
@@ -187,7 +193,8 @@ export class FrontendConnection implements Disposable {
     if (reason === "invalidToken") {
       return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
     }
-    if (reason === "notProposed") {
+    const changesNothing = path === null || READS.has(path);
+    if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
     const outage = outageOf(ending);
@@ -197,7 +204,7 @@ export class FrontendConnection implements Disposable {
         connection: `the connection to ${address} broke before the answer came`,
         cluster: `the cluster did not answer (${details})`,
       }[outage];
-      return path === null || READS.has(path)
+      return changesNothing
         ? explain("unavailable", `${message}: ${whereToLook(path)}`)
         : explain("unknownOutcome", `${message}: a change may still take effect`);
     }

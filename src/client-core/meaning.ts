@@ -87,9 +87,16 @@ export function isCertificateRefusal(ending: Ending): boolean {
 
 /** Returns why a call got no result: the deadline passed, the connection broke, or a member reported an outage. null: any other error. */
 export function outageOf({ status, reason }: Ending): "timeout" | "connection" | "cluster" | null {
-  if (status === STATUS.cancelled || status === STATUS.deadlineExceeded) return "timeout";
+  if (status === STATUS.cancelled || status === STATUS.deadlineExceeded || reason === "notProposed")
+    return "timeout";
   if (status !== STATUS.unavailable) return null;
   return reason === null || reason === "damaged" ? "connection" : "cluster";
+}
+
+/** Returns whether a write may have taken effect at a server of unknown kind. Only RaftKV sends a reason with its errors. */
+export function mayHaveApplied(error: ServiceError): boolean {
+  const { effect } = classify(endingOf(error), error.metadata.get(REASON_TRAILER).length > 0);
+  return effect === "unknown" || effect === "unknownEver";
 }
 
 /** Reads the error of either transport. */

@@ -5,6 +5,7 @@ import { frameMessage } from "../../src/net/grpc/message.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { RPC } from "../../src/net/methods.ts";
+import { NOT_PROPOSED } from "../../src/net/wire/etcd-errors.ts";
 import { RPCS } from "../../src/client-core/rpcs.ts";
 import { closeAll, startServer } from "../net/grpc/serving.ts";
 
@@ -55,4 +56,14 @@ test.each(CLUSTER_IDS)("a command passes another cluster, and continues at clust
 
 test.each(CLUSTER_IDS)("a command continues at the standby that has taken over from %p", async (id) => {
   expect(await failOver(id, [await startMember(7n, id)])).toBe(7n);
+});
+
+test.each([
+  ["RaftKV", "unavailable", NOT_PROPOSED],
+  ["etcd", "unknownOutcome", new GrpcError(STATUS.deadlineExceeded, NOT_PROPOSED.message)],
+  ["etcd's proxy", "unknownOutcome", new GrpcError(STATUS.unknown, NOT_PROPOSED.message)],
+])("a put whose deadline is exceeded at %s fails as %s", async (_server, code, error) => {
+  const { port } = await startServer({ [RPC.KV.Put.path]: unary((_, call) => call.fail(error)) });
+  using client = new EtcdClient(`127.0.0.1:${port}`, 60_000);
+  expect(await client.call("KV/Put", KEY).catch((failure: unknown) => failure)).toMatchObject({ code });
 });
