@@ -1923,6 +1923,9 @@ function byStatus({ status, reason }, isRaftKv) {
     return ["noSpace", isRaftKv ? "none" : "unknown", null];
   return ["invalidArgument", "unknown", null];
 }
+function isCertificateRefusal(ending) {
+  return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
+}
 function endingOf(error) {
   if (error instanceof GrpcError)
     return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
@@ -3757,6 +3760,9 @@ class Endpoint {
     };
     return this.#asking ??= this.isRaftKv ? ask() : Promise.resolve();
   }
+  get tlsError() {
+    return this.#channel.tlsError;
+  }
   get isUsable() {
     const { READY } = this.#dialing.grpc.connectivityState;
     return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
@@ -3842,7 +3848,7 @@ class Endpoint {
     if (onTlsFailure === undefined)
       return null;
     const { tlsError, tlsAdvice } = this.#channel;
-    const isRefused = status.code === STATUS.unauthenticated && failureOf(status, this).remedy === null;
+    const isRefused = isCertificateRefusal(endingOf(status));
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined)
@@ -3862,6 +3868,77 @@ class Endpoint {
       for (const [name, value] of Object.entries(each))
         metadata.set(name, value);
     return metadata;
+  }
+}
+
+// src/client-core/endpoint-picker.ts
+var PROBE_TIMEOUT = { firstMs: 1000, maxMs: 16000 };
+var MIN_DIAL_INTERVAL_MS = 50;
+
+class EndpointPicker {
+  #dialing;
+  #addresses;
+  #firstIndex;
+  #endpoint = null;
+  #pending = null;
+  #dials = 0;
+  #silentDials = 0;
+  #dialedMs = Infinity;
+  constructor(dialing, addresses, firstIndex) {
+    this.#dialing = dialing;
+    this.#addresses = addresses;
+    this.#firstIndex = firstIndex;
+  }
+  get latest() {
+    return this.#endpoint;
+  }
+  get current() {
+    return this.#endpoint?.isUsable === true ? this.#endpoint : null;
+  }
+  recordAnswer() {
+    this.#silentDials = 0;
+    this.#dialedMs = Infinity;
+  }
+  openNext(closed) {
+    return this.#shareAttempt(async () => {
+      this.#endpoint?.abandon();
+      const sinceMs = performance.now() - this.#dialedMs;
+      if (sinceMs >= PROBE_TIMEOUT.firstMs)
+        this.#silentDials += 1;
+      else if (sinceMs >= 0)
+        await sleep(MIN_DIAL_INTERVAL_MS - sinceMs, { signal: closed });
+      this.#dialedMs = performance.now();
+      const silentRounds = Math.floor(this.#silentDials / this.#addresses.length);
+      const endpoint = this.#dial(this.#dials++, backoffMs(PROBE_TIMEOUT, 1 + silentRounds));
+      await endpoint.open(closed);
+      if (closed.aborted)
+        endpoint.abandon();
+      return this.#endpoint = endpoint;
+    });
+  }
+  connectFirst(timeoutMs, errorOf) {
+    return this.#shareAttempt(async () => {
+      const failures = [];
+      const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
+      for (const position of this.#addresses.keys()) {
+        this.#endpoint?.abandon();
+        this.#endpoint = this.#dial(position, shareMs);
+        const outcome = await this.#endpoint.connect({ deadline: performance.now() + shareMs });
+        if (outcome === "connected")
+          return this.#endpoint;
+        const { address, tlsError } = this.#endpoint;
+        failures.push({ address, tlsError, timeoutMs: outcome === "silent" ? shareMs : null });
+      }
+      throw errorOf(failures);
+    });
+  }
+  #dial(position, probeMs) {
+    const { length } = this.#addresses;
+    const address = this.#addresses[(this.#firstIndex + position) % length] ?? "";
+    return new Endpoint(this.#dialing, address, probeMs, Math.floor(position / length));
+  }
+  #shareAttempt(attempt) {
+    return this.#pending ??= attempt().finally(() => this.#pending = null);
   }
 }
 
@@ -3922,7 +3999,6 @@ class WriteIds {
 
 // src/client-core/connection.ts
 var RETRY4 = { firstMs: 10, maxMs: 250 };
-var PROBE = { firstMs: 1000, maxMs: 16000 };
 var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
 var RETURN = { firstMs: 1000, maxMs: 60000 };
 var RETURN_CALL_MS = 5000;
@@ -3935,15 +4011,10 @@ class Connection {
   #authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   #closing = new AbortController;
   #ids = new WriteIds;
-  #endpoint = null;
-  #opening = null;
+  #picker;
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = () => {};
-  #first;
-  #dials = 0;
-  #silences = 0;
-  #openedMs = Infinity;
   #revision = 0;
   #clusterId;
   #verified = null;
@@ -3958,7 +4029,8 @@ class Connection {
     this.#settings = settings;
     this.#replacement = new Replacement(settings.addresses);
     this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
   }
   get closed() {
     return this.#closing.signal;
@@ -3973,7 +4045,7 @@ class Connection {
     return latest;
   }
   get endpoint() {
-    return this.#endpoint?.isUsable === true ? this.#endpoint : null;
+    return this.#picker.current;
   }
   budgetOf(options = {}) {
     return budgetOf(options, this.#settings.timeoutMs);
@@ -4013,8 +4085,8 @@ class Connection {
     const { addresses } = this.#settings;
     if (addresses.length === 1)
       return;
-    const isRaftKv = this.#endpoint?.isRaftKv === true;
-    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE.firstMs));
+    const isRaftKv = this.#picker.latest?.isRaftKv === true;
+    const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
     await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
     if (!isRaftKv)
       return;
@@ -4027,12 +4099,12 @@ class Connection {
   }
   close() {
     this.#closing.abort(new KvError("closed", "the client is closed"));
-    this.#endpoint?.abandon();
+    this.#picker.latest?.abandon();
   }
   async #survey(endpoint) {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
-      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE.firstMs));
+      const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE_TIMEOUT.firstMs));
       if ("response" in attempt && attempt.response.header?.cluster_id === this.#clusterId)
         this.#replacement.recordOwn(endpoint.address);
     }
@@ -4089,7 +4161,7 @@ class Connection {
         await this.#runOut(call);
       this.#requireTime(budget, call.last);
       if (this.endpoint === null)
-        await within(this.#open(), budget).catch((error) => {
+        await within(this.#picker.openNext(this.closed), budget).catch((error) => {
           this.#replacement.recordFailure(error);
           if (call.foreign.length > 0)
             return;
@@ -4155,7 +4227,7 @@ class Connection {
     }
     const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepare(write, endpoint));
     if ("response" in attempt && this.#isOfCluster(attempt.response, endpoint)) {
-      [this.#silences, this.#openedMs] = [0, Infinity];
+      this.#picker.recordAnswer();
       this.#revision = revisionOf(attempt.response) || this.#revision;
       return attempt;
     }
@@ -4246,26 +4318,6 @@ class Connection {
     throw new KvError(hasCode(last, "overloaded", "clusterChanged") ? last.code : code, `timed out: ${why}`, {
       cause: last?.cause
     });
-  }
-  #open() {
-    const open = async () => {
-      const { addresses } = this.#settings;
-      this.#endpoint?.abandon();
-      const sinceMs = performance.now() - this.#openedMs;
-      if (sinceMs >= PROBE.firstMs)
-        this.#silences += 1;
-      else if (sinceMs >= 0)
-        await sleep(RETRY4.firstMs * 5 - sinceMs, { signal: this.closed });
-      this.#openedMs = performance.now();
-      const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
-      const dials = this.#dials++;
-      const endpoint = new Endpoint(this.#dialing, addresses[(this.#first + dials) % addresses.length] ?? "", probeMs, Math.floor(dials / addresses.length));
-      await endpoint.open(this.closed);
-      if (this.closed.aborted)
-        endpoint.abandon();
-      return this.#endpoint = endpoint;
-    };
-    return this.#opening ??= open().finally(() => this.#opening = null);
   }
 }
 
