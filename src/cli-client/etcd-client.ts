@@ -8,7 +8,7 @@ import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
 import type { CodecOptions } from "../net/wire/message-codec.ts";
 
-/** Integers are signed, and strings: they may have 64 bits, and commands print them as JSON. */
+/** Decodes 64-bit integers as signed decimal strings, because commands print them as JSON, where a number would be rounded. */
 const OPTIONS: CodecOptions = {
   kinds: {
     int64: "decimal",
@@ -56,7 +56,6 @@ type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
 export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
 
-  /** The parameters are those of FrontendConnection. */
   constructor(
     addresses: string | readonly string[],
     timeoutMs: number,
@@ -66,7 +65,7 @@ export class EtcdClient implements Disposable {
     this.#connection = new FrontendConnection(addresses, timeoutMs, dialer, maxResponseBytes);
   }
 
-  /** Rejects with RaftKvError. */
+  /** Calls a method such as "KV/Range". Rejects with RaftKvError. */
   async call<M extends keyof EtcdRpcs>(
     method: M,
     request: Sent<EtcdRpcs[M]["request"]> & object,
@@ -79,7 +78,7 @@ export class EtcdClient implements Disposable {
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
         throw error;
-      // The error of etcd does not name the user.
+      // etcd's "permission denied" does not name the user, so the message adds it.
       const user = await callingUser(this.#connection);
       if (user === null) throw error;
       throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
@@ -89,8 +88,10 @@ export class EtcdClient implements Disposable {
   }
 
   /**
-   * etcd writes AuthStatus to its log, and members of 3.4 panic on that entry. So etcd gets a login without a name instead, which RaftKV
-   * would record as a failed one. Rejects with RaftKvError.
+   * Resolves to whether authentication is enabled. Rejects with RaftKvError.
+   *
+   * AuthStatus is sent only to RaftKV: etcd writes it to its log, and members of etcd 3.4 panic on that entry. etcd is
+   * probed with an empty login instead, which RaftKV would record as a failed login.
    */
   async isAuthEnabled(): Promise<boolean> {
     try {

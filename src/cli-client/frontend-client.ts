@@ -11,7 +11,7 @@ import { RPCS } from "../client-core/rpcs.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import { protoLoader } from "./grpc-libraries.ts";
 
-/** Every reply of a frontend, and most of a server, has these fields. */
+/** The result fields that all replies of a frontend and most replies of a member have. */
 interface CodedReply {
   readonly code: WireCode;
   readonly error: string;
@@ -19,7 +19,7 @@ interface CodedReply {
 
 type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 
-/** Loaded by the first call: that takes a quarter of the start of every process. */
+/** The gRPC service definitions. They are loaded lazily, because that would take a quarter of every process's startup time. */
 let definitions: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
@@ -66,7 +66,7 @@ export class FrontendClient implements Disposable {
   }
 }
 
-/** Resolves to the user for whom `connection` calls; null if there is none, or rights do not count, or the call fails. */
+/** Resolves to the user that `connection` is logged in as; null if there is none, authentication is off, or the call fails. */
 export async function callingUser(connection: FrontendConnection): Promise<string | null> {
   const rights = await connection.call(RPCS.whoAmI, {}).catch(() => null);
   return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;

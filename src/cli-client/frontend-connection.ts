@@ -22,12 +22,12 @@ import { KvError } from "../client-core/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
-/** They change nothing, so their outcome is never in doubt. */
+/** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
 const READS = pathsWhere(
   ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
-/** Members apply these once, however often they come with the same ids. That does not hold for changes of members, for example. */
+/** The writes that members deduplicate by their ids. Other writes, such as membership changes, must not be retried. */
 const REPEATABLE_WRITES: ReadonlySet<string> = new Set(
   [RPC.KV.Put, RPC.KV.DeleteRange, RPC.KV.Txn, RPC.Lease.LeaseGrant].map(({ path }) => path),
 );
@@ -49,9 +49,9 @@ export class FrontendConnection implements Disposable {
   readonly #dialer: Dialer;
   readonly #timeoutMs: number;
   readonly #maxResponseBytes: number;
-  /** The one that was dialed last. */
+  /** The address that was dialed last, for error messages. */
   #address = "";
-  /** For calls that are sent once. */
+  /** Holds the endpoint for calls that are sent only once. It is created lazily, because it loads grpc-js. */
   #picker: EndpointPicker | null = null;
   #failover: Connection | null = null;
 
@@ -114,7 +114,10 @@ export class FrontendConnection implements Disposable {
     );
   }
 
-  /** Returns the connection that moves on when its member fails. It uses `login` when the token of the dialer is refused. */
+  /**
+   * Returns a connection that retries at the next address when a member fails. It uses `login` if the dialer's token is
+   * refused.
+   */
   failover(login: ConnectionSettings["login"], needsLeader = true): Connection {
     return (this.#failover ??= new Connection({
       ...this.#dialing(needsLeader ? { hasleader: "true" } : {}),
@@ -125,7 +128,7 @@ export class FrontendConnection implements Disposable {
     }));
   }
 
-  /** Throws an error of `failover` as RaftKvError. */
+  /** Converts a KvError of the `failover` connection to a RaftKvError, and throws it. */
   rethrow(error: unknown): never {
     if (!(error instanceof KvError)) throw error;
     const { code, message, cause } = error;
@@ -179,14 +182,14 @@ export class FrontendConnection implements Disposable {
     };
   }
 
-  /** `path` null: the call is known to have had no effect. */
+  /** Words a failed call for the user. `path` is null if the call is known to have had no effect. */
   #explained(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#address;
     const ending = endingOf(error);
     const { reason } = ending;
     const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
-    // Commands refuse empty names themselves.
+    // etcd's "user name is empty" can only mean a missing login here, because commands never send an empty name.
     if (reason === "noUser") {
       return explain("permissionDenied", `${address} needs a user: log in with --user NAME`);
     }

@@ -15,7 +15,7 @@ import { hostOf, SocketChannel, type Channel } from "../client-core/channel.ts";
 
 export function grpcJs(): typeof Grpc {
   const library = require("@grpc/grpc-js") as typeof Grpc;
-  // It logs errors to stderr, which it also returns.
+  // grpc-js would print errors to stderr that the command reports anyway.
   library.setLogVerbosity(library.logVerbosity.NONE);
   return library;
 }
@@ -42,7 +42,7 @@ export function openChannel(
   });
 }
 
-/** Uses the resolver of this process (N1). */
+/** Resolves a host name with RaftKV's own resolver, as all other connections of this process do. */
 async function lookUp(host: string): Promise<readonly string[]> {
   const { resolver } = OS_NETWORK;
   const ips = await resolver.resolve(host);
@@ -50,15 +50,15 @@ async function lookUp(host: string): Promise<readonly string[]> {
   return ips;
 }
 
-/** Rejects if the server is refused. */
+/** Makes the TLS handshake. Rejects if the server's certificate is not accepted. */
 async function secured(plain: Socket, host: string, tls: ClientTls): Promise<Socket> {
   const socket = connect({
     socket: plain,
-    // The name that is sent to the server must not be an IP address.
+    // SNI does not allow an IP address as the server name.
     servername: isIP(host) === 0 ? host : "localhost",
     secureContext: tls.credentials.context,
     ALPNProtocols: ["h2"],
-    // `serverRefusal` does both.
+    // `serverRefusal` below checks the certificate chain and the host name instead.
     rejectUnauthorized: false,
     checkServerIdentity: () => undefined,
   });

@@ -12,7 +12,7 @@ import { FrontendConnection } from "./frontend-connection.ts";
 
 const PURPOSE = "to show its history";
 
-/** The past of a cluster, or of a restored store. Both methods reject with RaftKvError. */
+/** Queries the change history of a cluster or of a restored store. Both methods reject with RaftKvError. */
 export interface HistoryCalls {
   /** Rejects if `firstRevision` or the cursor is compacted, or a revision is in the future. */
   changes(query: ChangesQuery): Promise<ChangesPage>;
@@ -22,7 +22,6 @@ export interface HistoryCalls {
 export class HistoryClient implements HistoryCalls, Disposable {
   readonly #connection: FrontendConnection;
 
-  /** The parameters are those of FrontendConnection. */
   constructor(addresses: string | readonly string[], timeoutMs: number, dialer: Dialer = PLAIN_DIALER) {
     this.#connection = new FrontendConnection(addresses, timeoutMs, dialer);
   }

@@ -3,7 +3,7 @@ import type { Dialer } from "../net/dialer.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
-/** Rejects with RaftKvError. */
+/** Makes one call on a new connection. Rejects with RaftKvError. */
 export async function callLimits<Request extends object, Answer extends object>(
   {
     address,
