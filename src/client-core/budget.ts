@@ -1,7 +1,7 @@
 /** The deadline and the signal of a call, and waits that respect both. */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
 
-/** A longer timer would fire at once. */
+/** The longest delay that setTimeout supports. A longer timer would fire at once. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 export interface CallOptions {
@@ -10,7 +10,7 @@ export interface CallOptions {
 }
 
 export interface Budget {
-  /** On the clock of `performance.now()`. */
+  /** When the call times out, on the clock of `performance.now()`. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
 }
@@ -28,7 +28,10 @@ export function leftMs({ deadline }: Budget): number {
   return Math.min(MAX_TIMER_MS, Math.max(0, deadline - performance.now()));
 }
 
-/** Only the reasons of locks and leases stay as they are. The "unavailable" of another call would be retried without end. */
+/**
+ * Returns the error for an aborted call. Most abort reasons are wrapped as "aborted": if the reason were another call's
+ * "unavailable" error, retry loops would never end.
+ */
 export function abortError({ reason }: AbortSignal): KvError {
   return hasCode(reason, "lockLost", "leaseExpired", "closed")
     ? reason
@@ -37,7 +40,10 @@ export function abortError({ reason }: AbortSignal): KvError {
 
 const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 
-/** Returns a function that stops listening. All calls share one listener, because Node.js warns of more than ten. */
+/**
+ * Calls `listener` when the signal aborts, and returns a function that unsubscribes. Each signal gets only one event
+ * listener, because Node.js warns of more than ten.
+ */
 export function onAbort(signal: AbortSignal | undefined, listener: () => void): () => void {
   if (signal?.aborted === true) listener();
   if (signal === undefined || signal.aborted) return () => {};
@@ -47,7 +53,7 @@ export function onAbort(signal: AbortSignal | undefined, listener: () => void): 
   return () => void all.delete(listener);
 }
 
-/** Returns a controller that follows the signals. Abort it when it is no longer needed, so that they forget it. */
+/** Returns a controller that aborts when any of the signals does. Abort it after use, to remove its listeners from them. */
 export function following(...signals: readonly (AbortSignal | undefined)[]): AbortController {
   const controller = new AbortController();
   for (const signal of signals)

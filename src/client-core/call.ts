@@ -1,20 +1,20 @@
-/** The loop of a call: send, log in if that helps, go elsewhere if that is allowed, and send again. */
+/** The retry loop of a call: send it, log in or change the member if that may help, and send it again. */
 import type { Authenticate, Login } from "./login.ts";
 import { isDenial, isNamed, type Meaning } from "./meaning.ts";
 
 const MAX_LOGINS = 3;
 
 interface Failed {
-  /** In the words of the caller, with the status among its causes. */
+  /** The error to throw to the caller. The gRPC status is in its chain of causes. */
   readonly error: Error;
   readonly remedy: Meaning["remedy"];
 }
 
-/** The way of one call over a transport. Each method may end the call by throwing. */
+/** The transport-specific steps of one call. Each method may end the call by throwing. */
 export interface Route<Response, Failure extends Failed = Failed> {
   readonly login: Login | null;
   readonly authenticate: Authenticate;
-  /** Resolves when the next attempt may be sent. null: it is sent in this turn. */
+  /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
   prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
   /** Limits the wait for a login, which other calls may share. */
@@ -39,7 +39,8 @@ export async function makeCall<Response, Failure extends Failed>(
       logins += 1;
       const renewal = login?.renew(error, token, route.authenticate);
       const isRenewed = renewal !== undefined && (await (route.within?.(renewal) ?? renewal)) !== false;
-      // etcd also says this of a certificate, if any user or role changes during the call.
+      // etcd also reports "oldToken" to a client with only a certificate, if a user or role changes during the call. A
+      // retry cures that.
       if (!isRenewed && !isNamed(error, "oldToken")) throw error;
     } else if (remedy === null || remedy === "login" || route.retry === undefined) throw error;
     else route.retry(outcome);

@@ -9,15 +9,16 @@ import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";
 
 const SCHEME = "raftkv";
-/** The option that carries a channel's lookup to its resolver. */
+/** The name of the channel option that passes the DNS lookup function to ChannelResolver. */
 const RESOLVE = "raftkv.resolve";
 
 const OPTIONS: Grpc.ChannelOptions = {
-  // The default of 64 KiB allows 1 MB/s at a round trip of 50 ms. On a narrow link, a renewal can wait behind a whole window.
+  // The default window of 64 KiB allows only 1 MB/s at a round trip of 50 ms. A much larger one would delay lease
+  // renewals on a slow link, because they can queue behind a whole window.
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
   "grpc.enable_http_proxy": 0,
-  // Only Connection knows what may be sent again.
+  // grpc-js must not retry: only `Connection` knows which calls are safe to repeat.
   "grpc.enable_retries": 0,
   "grpc.enable_channelz": 0,
   // A shared connection would outlive its channel.
@@ -26,13 +27,16 @@ const OPTIONS: Grpc.ChannelOptions = {
 
 export interface Channel {
   readonly client: Grpc.Client;
-  /** Includes the parts of messages that are still arriving. */
+  /** The bytes received so far, including those of incomplete messages. */
   readonly receivedBytes: number;
-  /** The first error of a socket with TLS. The library keeps only a text. */
+  /** The first error of a TLS socket. It is saved here because grpc-js keeps only its message. */
   readonly tlsError: Error | null;
-  /** Absent unless a server has accepted the connection and sent nothing. etcd does so if only one side uses TLS. */
+  /**
+   * A hint to check the TLS settings, if the server accepted the connection and sent nothing. etcd does that if only
+   * one side uses TLS.
+   */
   readonly tlsAdvice?: string | undefined;
-  /** Forbids further connections, which could reach another program. */
+  /** Forbids reconnecting, because a different server may listen at the address by then. */
   pin(): void;
   /** Destroys all sockets, in whatever state they are. */
   close(): void;
@@ -43,7 +47,7 @@ export interface ChannelSettings {
   readonly lookUp: (host: string) => Promise<readonly string[]>;
   /** Makes the TLS handshake, and rejects if the server is refused. null: without TLS. */
   readonly secure: ((plain: Socket) => Promise<Socket>) | null;
-  /** See `Dialing.dial`. */
+  /** How often this address was dialed before. Each round prefers another IP address of the host. */
   readonly round: number;
   readonly options?: Grpc.ChannelOptions;
 }
@@ -59,9 +63,9 @@ export class SocketChannel implements Channel {
   readonly client: Grpc.Client;
   tlsError: Error | null = null;
   readonly #settings: ChannelSettings;
-  /** One for each IP address. */
+  /** Controllers that cancel the pending TCP connects, one per IP address. */
   readonly #connects: AbortController[] = [];
-  /** A socket with TLS takes the place of its plain one. */
+  /** The sockets that `close` destroys. After a handshake, the TLS socket replaces its TCP socket here. */
   readonly #sockets = new Set<Socket>();
   #mayConnect = true;
   #isClosed = false;
@@ -108,7 +112,8 @@ export class SocketChannel implements Channel {
     this.#isClosed = true;
     this.#mayConnect = false;
     this.client.close();
-    // The library may be about to connect, and Node.js connects in spite of a signal that has fired before.
+    // The cleanup is deferred: grpc-js may be about to connect, and Node.js ignores a signal that was aborted before
+    // the connect.
     setImmediate(() => {
       for (const socket of this.#sockets) socket.destroy();
       for (const each of this.#connects) each.abort();
@@ -144,7 +149,10 @@ export class SocketChannel implements Channel {
   }
 }
 
-/** The first IP address of a name may accept connections, and have no leader. Sorting keeps a rotation by DNS from undoing this one. */
+/**
+ * Rotates the IP addresses by `round`, because the first one may accept connections but have no leader. They are sorted
+ * first, so that round-robin DNS cannot cancel the rotation.
+ */
 function inTurn(ips: readonly string[], round: number): readonly string[] {
   if (round === 0) return ips;
   const sorted = ips.toSorted();
@@ -152,11 +160,11 @@ function inTurn(ips: readonly string[], round: number): readonly string[] {
   return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
 
-/** Returns a stream through which `bytesRead` of the socket goes on counting. Bun's HTTP/2 would read past it, from the native handle. */
+/** Wraps a socket so that its `bytesRead` stays correct. Bun's HTTP/2 would otherwise read from the native handle, uncounted. */
 function counting(socket: Socket): Socket {
   if (process.versions["bun"] === undefined || socket.destroyed) return socket;
   const stream = new Duplex({
-    // The windows of HTTP/2 limit what is buffered.
+    // No backpressure is needed: HTTP/2 flow control limits what is buffered.
     read(): void {},
     write(bytes: Buffer, _, done): void {
       socket.write(bytes);
@@ -172,7 +180,7 @@ function counting(socket: Socket): Socket {
   socket.on("data", (bytes) => stream.push(bytes));
   socket.on("error", (error) => stream.destroy(error));
   socket.on("close", () => stream.destroy());
-  // An idle connection does not keep the process alive.
+  // `unref` is forwarded, so that an idle connection does not keep the process alive.
   return Object.assign(stream, { ref: () => socket.ref(), unref: () => socket.unref() }) as Socket;
 }
 
@@ -190,7 +198,7 @@ class ChannelResolver implements Grpc.experimental.Resolver {
     return path;
   }
 
-  /** One result suffices, because each channel makes one connection. */
+  /** Resolves the host only once, because each channel makes only one connection. */
   updateResolution(): void {
     if (this.#isStarted) return;
     this.#isStarted = true;

@@ -1,8 +1,11 @@
 /**
- * Gets a call to a member that can serve it. All calls use one endpoint, until that fails, hangs or loses its leader.
+ * Sends calls to a member that can serve them. All calls use one endpoint, until it fails, hangs or loses its leader.
  *
- * A read is sent until it is answered. So is a write to RaftKV, always with the same ids, by which the cluster applies it once. etcd knows no
- * such ids, so there a write is sent again only if it certainly had no effect.
+ * Reads are retried until they are answered. Writes to RaftKV are retried with the same ids, so the cluster applies
+ * them once. etcd has no such ids, so a write to etcd is retried only if it certainly had no effect.
+ *
+ * Example: member A commits write 7 at revision 40, and crashes before it answers. The client sends write 7 to member
+ * B, which recognises it and answers with revision 40. With etcd, the call would reject with "unknownOutcome".
  */
 import { defined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
@@ -31,54 +34,58 @@ import { WriteIds, type WriteId } from "./write-ids.ts";
 
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 /**
- * A rate limit holds a call, and refuses it a third of its time before the deadline, or 2 s. If the refusal arrives too late,
- * the outcome is unknown. So after one refusal, the next attempt needs so many times as long as that one took, within these bounds.
+ * The time that must be left to retry after a rate limit's refusal: `factor` times the duration of the refused attempt,
+ * within these bounds. A rate limit delays a call, and refuses it when a third of its timeout, or 2 s, remains. With
+ * too little time, that refusal would arrive after the deadline, and leave the outcome unknown.
  */
 const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
-/** Between two looks for a cluster that was replaced. */
+/** The interval between polls that check whether a replaced cluster has come back. */
 const RETURN: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const RETURN_CALL_MS = 5000;
 
 export interface ConnectionSettings extends Dialing {
-  /** "host:port" */
+  /** The members or frontends, as "host:port". */
   readonly addresses: readonly string[];
-  /** The index of the address to try first. Absent: any. */
+  /** The index of the address to try first. The default is random. */
   readonly first?: number;
   readonly login: Account | null;
   readonly timeoutMs: number;
 }
 
-/** What the attempts at a write have in common. */
+/** The state that all attempts of one write share. */
 interface Write {
   id: WriteId | null;
   /** Whether an attempt may have taken effect. */
   isDoubtful: boolean;
-  /** Of the endpoint of the last attempt. */
+  /** The retry scope of the endpoint that got the last attempt. Only endpoints with that scope recognise a repeat. */
   retryScope: string | undefined;
 }
 
-/** How far a call has come. */
+/** The retry state of one call. */
 interface Progress {
   readonly budget: Budget;
   readonly login: Login | null;
-  /** Attempts, and connections that have failed. */
+  /** The number of attempts and failed dials so far, which determines the backoff. */
   rounds: number;
-  /** Of the last attempt. */
+  /** The endpoint of the last attempt. */
   endpoint: Endpoint | null;
   sentMs: number;
   last: KvError | null;
-  /** The next attempt is sent only with so much time left. */
+  /** The time that must remain before the deadline for another attempt to be sent. */
   neededMs: number;
   /** The addresses at which another cluster has answered. */
   readonly foreign: string[];
 }
 
 export class Connection {
-  /** Writes wait for these, so that a watch has every write that the client begins after it. */
+  /**
+   * Watches that are still reading their start revision. Writes wait for them, so that a watch sees all later writes of
+   * this client.
+   */
   readonly startingWatches = new Set<Promise<unknown>>();
   readonly #settings: ConnectionSettings;
-  /** As the settings, with the token among the headers. */
+  /** The dial settings, with the login token added to the headers. */
   readonly #dialing: Dialing;
   readonly #login: Login | null;
   readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
@@ -88,18 +95,21 @@ export class Connection {
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = (): void => {};
-  /** Of the last answer. */
+  /** The store's revision in the last response. */
   #revision = 0;
-  /** Of the first answer. Revisions, leases and locks mean nothing in another cluster, so the client stays with this one, or with its standby after a takeover. */
+  /**
+   * The cluster id in the first response. Revisions, leases and locks mean nothing in another cluster, so the client
+   * stays with this cluster, or with its standby after a takeover.
+   */
   #clusterId: bigint | undefined;
-  /** The endpoint that was last seen to be of that cluster. */
+  /** The endpoint that was last verified to belong to `#clusterId`. */
   #verified: Endpoint | null = null;
   readonly #replacement: Replacement;
   #replaced = new AbortController();
   #successor: Connection | null = null;
-  /** The connection that the program has made, of which this one may be a successor. */
+  /** The first connection in the chain of successors. Each replacement of the cluster, as by a restore, adds a successor. */
   #original: Connection = this;
-  /** A successor logs in before its first call, which would otherwise run as the user of the certificate. */
+  /** Set on the connection to a replacement cluster. Without a login, its first call would run as the certificate's user. */
   #needsLogin = false;
 
   constructor(settings: ConnectionSettings) {
@@ -116,12 +126,15 @@ export class Connection {
     return this.#closing.signal;
   }
 
-  /** Aborted when another cluster has replaced that of this connection. There is a new signal if the former cluster returns. */
+  /** Aborts when another cluster has replaced this connection's cluster. If the old cluster returns, a new signal is created. */
   get replaced(): AbortSignal {
     return this.#replaced.signal;
   }
 
-  /** For work that can start over: the connection to the latest replacement of the cluster, or else the original one. */
+  /**
+   * The connection to the newest replacement of the cluster, or else the original one. Mirrors and registrations start
+   * over there.
+   */
   get latest(): Connection {
     let latest = this.#original;
     while (latest.#successor !== null) latest = latest.#successor;
@@ -178,13 +191,16 @@ export class Connection {
       await within(new Promise<void>((resolve) => (this.#writesEnded = resolve)), budget);
   }
 
-  /** Resolves also if the cluster has no authentication. All calls share one login. */
+  /** Logs in, for all calls of this connection. Also succeeds if authentication is off. */
   async logIn(): Promise<void> {
     await this.#login?.logIn(this.#authenticate);
     this.#needsLogin = false;
   }
 
-  /** Rejects with KvError if addresses that answer at once are of different RaftKV clusters. Two clients could each choose one. */
+  /**
+   * Rejects with KvError if the reachable addresses belong to different RaftKV clusters, which would split the clients
+   * between them.
+   */
   async requireOneCluster(): Promise<void> {
     const { addresses } = this.#settings;
     if (addresses.length === 1) return;
@@ -211,7 +227,7 @@ export class Connection {
     this.#picker.latest?.abandon();
   }
 
-  /** Opens an endpoint only to learn what it is. etcd reports no scope, so its members are known by their cluster id. */
+  /** Connects briefly to learn the endpoint's cluster. etcd reports no retry scope, so its cluster id is compared instead. */
   async #survey(endpoint: Endpoint): Promise<void> {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
@@ -270,7 +286,8 @@ export class Connection {
         retry: (failure) => this.#retry(call, failure, write),
       });
     } catch (error) {
-      // A refusal names no cluster. It may come from another one, so the next call tries the next address.
+      // An authentication error carries no cluster id, and may come from a foreign cluster. So the next call tries the
+      // next address.
       if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsCheck(call.endpoint))
         call.endpoint.abandon();
       throw error;
@@ -297,7 +314,7 @@ export class Connection {
     } while (call.endpoint === null);
   }
 
-  /** Waits for the deadline, so that a program which calls again at once is still held back. */
+  /** Waits until the deadline and then throws, so that a rate limit also slows down a program that retries at once. */
   async #runOut({ budget, last }: Progress): Promise<void> {
     const stop = following(budget.signal, this.closed);
     await sleep(leftMs(budget), stop);
@@ -305,7 +322,7 @@ export class Connection {
     this.#requireTime({ deadline: 0, signal: budget.signal }, last);
   }
 
-  /** Leaves a member that has failed. Throws if the call must not be sent again. */
+  /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
   #retry(call: Progress, { error, remedy }: Failure, write: Write | null): void {
     const { budget, foreign } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
@@ -315,7 +332,7 @@ export class Connection {
       foreign.push(endpoint.address);
     }
     if (this.#settings.addresses.every((address) => foreign.includes(address))) throw error;
-    // A call that its own budget has ended says nothing about the member.
+    // The deadline is checked first: a call that timed out or was aborted is no reason to abandon the member.
     this.#requireTime(budget, error);
     if (remedy === "otherMember" && leftMs(budget) > RETRY.firstMs) endpoint.abandon();
     if (write?.isDoubtful === true && write.retryScope === undefined) throw error;
@@ -328,7 +345,8 @@ export class Connection {
     if (this.#login === null) return headers;
     const { token, pending } = this.#login;
     if (token !== null) return { ...headers, token };
-    // A command brings its first token along. etcd refuses a login that comes with an invalid one.
+    // A CLI command's headers may hold an expired token. It is left out during a login, which etcd would otherwise
+    // refuse.
     const { token: _, ...others } = headers;
     return pending === null ? headers : others;
   }
@@ -410,7 +428,10 @@ export class Connection {
     }
   }
 
-  /** The replacement may be a stranger that has answered during an outage, and the program may make no call that would find that out. */
+  /**
+   * Polls for the original cluster. The supposed replacement may be an unrelated cluster that answered during an
+   * outage, and an idle program would never notice.
+   */
   async #lookForReturn(signal: AbortSignal): Promise<void> {
     for (let looks = 1; ; looks++) {
       // Unlike `sleep`, this timer lets the program exit.
@@ -420,7 +441,10 @@ export class Connection {
     }
   }
 
-  /** The work of all successors starts over with this connection. */
+  /**
+   * Closes the connections to replacement clusters, because this cluster is back. Their mirrors and registrations start
+   * over here.
+   */
   #dismissSuccessor(): void {
     const successor = this.#successor;
     if (successor === null) return;
@@ -431,7 +455,7 @@ export class Connection {
     successor.close();
   }
 
-  /** Returns why a write cannot go to an endpoint that has reported no scope, or null if it can. */
+  /** Asks the endpoint for its retry scope. Resolves to the reason why the write cannot be sent there, or to null if it can. */
   async #awaitScope(write: Write, endpoint: Endpoint, budget: Budget): Promise<KvError | null> {
     await within(endpoint.askForScope(), budget);
     this.#requireTime(budget, null);
@@ -440,7 +464,7 @@ export class Connection {
     return new KvError("unavailable", `${endpoint.address} would not recognise the write`);
   }
 
-  /** Returns how to send a write to the endpoint. Throws KvError if that could apply it twice. */
+  /** Returns the send options for an attempt of a write. Throws KvError if the attempt could apply the write twice. */
   #prepare(write: Write, { address, retryScope, user }: Endpoint): Parameters<Endpoint["send"]>[3] {
     if (write.isDoubtful && retryScope !== write.retryScope)
       throw new KvError(

@@ -1,4 +1,7 @@
-/** Calls that stay with one address, over RaftKV's own gRPC client. They have no clock but that of their dialer, so they run in the simulator. */
+/**
+ * Calls to one fixed address, over RaftKV's own gRPC client. They use only the dialer's clock, so they also run in the
+ * simulator.
+ */
 import { defined } from "../base/assert.ts";
 import { expectedError, type RaftKvError } from "../base/errors.ts";
 import type { CallEnd, CallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
@@ -14,7 +17,10 @@ import { makeCall } from "./call.ts";
 import type { Authenticate, Login } from "./login.ts";
 import { meaningIn } from "./meaning.ts";
 
-/** Makes a call whose attempts are `send`, and logs in if it is refused for that. Rejects as `send` and `authenticate`, with RaftKvError. */
+/**
+ * Calls `send`, and repeats it after a login if the server asks for one. Rejects with the RaftKvError of `send` or
+ * `authenticate`.
+ */
 export function callDirectly<Response>(
   send: () => Promise<Response>,
   login: Login | null,
@@ -32,12 +38,12 @@ export function callDirectly<Response>(
 }
 
 interface TransportOwner {
-  /** Returns an error in the words of the owner, whose cause is `status`. `isUnprocessed`: see CallEnd. */
+  /** Wraps `status` in the error that callers get. `isUnprocessed` is true if the server certainly has not processed the call. */
   errorOf(status: GrpcError, isUnprocessed: boolean): RaftKvError;
   received(bytes: number): void;
 }
 
-/** Sends each call once. Everything rejects with the errors of its owner. */
+/** Sends each call once, without retries. Failures are converted by `TransportOwner.errorOf`. */
 export class DirectTransport implements Disposable {
   readonly address: string;
   readonly #client: GrpcClient;
@@ -92,12 +98,12 @@ export class DirectTransport implements Disposable {
     }
   }
 
-  /** Calls in flight still end. */
+  /** Closes the connection, but lets in-flight calls finish. */
   close(): void {
     this.#client.close();
   }
 
-  /** Also cancels the calls in flight. */
+  /** Cancels the in-flight calls, and closes the connection. */
   [Symbol.dispose](): void {
     for (const call of this.#calls) call.cancel();
     this.close();

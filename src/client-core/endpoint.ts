@@ -1,4 +1,7 @@
-/** One connection to a member or a frontend. It is never made again: a new connection may reach another program, and gets a new Endpoint. */
+/**
+ * One connection to a member or a frontend. It never reconnects, because a different server may listen at the address
+ * by then.
+ */
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
@@ -18,29 +21,32 @@ const IDLE_MS = 2000;
 export type Headers = Readonly<Record<string, string>>;
 
 export interface Dialing {
-  /** A parameter, because members load this module, and must not load the library. */
+  /** The grpc-js library. It is passed in, because members import this module and must not load the library. */
   readonly grpc: typeof Grpc;
-  /** `round`: how often the address has been left before. Each round prefers another IP address of its name. */
+  /** Opens a channel. `round` counts earlier dials of the address: each round prefers another IP address of the host. */
   readonly dial: (address: string, round: number) => Channel;
   /** Returns the metadata of every call. */
   readonly headersOf: (address: string) => Headers;
-  /** Called when either side refuses the TLS of the other. With it, such an endpoint counts as unavailable: certificates get replaced. */
+  /**
+   * Called when either side rejects the other's TLS. If set, such failures count as "unavailable", since a certificate
+   * may be renewed.
+   */
   readonly onTlsFailure?: (address: string, error: KvError) => void;
 }
 
 interface OpenCall {
-  /** Infinity for a stream. */
+  /** When the call was sent; Infinity for a stream. */
   readonly sentMs: number;
-  /** null: it cannot be repeated elsewhere, so it waits for its answer. */
+  /** Cancels the call when the endpoint is abandoned; null if the call cannot be retried elsewhere, and so must keep waiting. */
   readonly cancel: (() => void) | null;
 }
 
 export class Endpoint {
   readonly address: string;
   isRaftKv = false;
-  /** A write can be repeated at the endpoints with the same scope. undefined: at none. */
+  /** Endpoints with the same retry scope recognise each other's repeated writes. undefined if this endpoint recognises none. */
   retryScope: string | undefined;
-  /** The id of the cluster from which this one has taken over, in hexadecimal. */
+  /** If the endpoint's cluster is a standby that has taken over: the id of its former source, in hexadecimal. */
   continues: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
@@ -56,7 +62,7 @@ export class Endpoint {
   #isProbing = false;
   #isAbandoned = false;
 
-  /** `probeMs`: how long the other side may take for a call that needs no work. */
+  /** `probeMs` is the timeout of the cheap calls that check whether the server is alive. */
   constructor(dialing: Dialing, address: string, probeMs: number, round: number = 0) {
     this.address = address;
     this.#dialing = dialing;
@@ -65,7 +71,7 @@ export class Endpoint {
     this.#silence = new Silence(probeMs);
   }
 
-  /** Instead of `open`, for calls that are sent once: connects without a call, and never probes. */
+  /** Connects without sending a call, and starts no liveness probes. Calls that are never retried use this instead of `open`. */
   async connect(budget: Budget): Promise<"connected" | "failed" | "silent"> {
     const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
     const channel = this.#channel.client.getChannel();
@@ -80,7 +86,7 @@ export class Endpoint {
     }
   }
 
-  /** Connects, and finds out what the other side is. Rejects with KvError. */
+  /** Connects, learns whether the server is RaftKV or etcd, and starts the liveness probes. Rejects with KvError. */
   async open(signal: AbortSignal): Promise<void> {
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
@@ -98,7 +104,10 @@ export class Endpoint {
     if (!this.#isAbandoned) this.#checks = setInterval(() => this.#check(), CHECK_MS).unref();
   }
 
-  /** A member that is starting and a frontend without members have no scope yet. After a linearizable read they know it. Never rejects. */
+  /**
+   * Fetches `retryScope` again. A starting member or a frontend without members knows it only after a linearizable
+   * read. Never rejects.
+   */
   askForScope(): Promise<void> {
     const ask = async (): Promise<void> => {
       const budget = { deadline: Infinity };
@@ -107,7 +116,7 @@ export class Endpoint {
         return this.abandon();
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
-      // An upgrade can finish while this connection lasts.
+      // The answer is cached only briefly, because the cluster may gain a retry scope when its upgrade finishes.
       if (!this.#isAbandoned) this.#askAgain = setTimeout(() => (this.#asking = null), IDLE_MS).unref();
     };
     return (this.#asking ??= this.isRaftKv ? ask() : Promise.resolve());
@@ -141,14 +150,14 @@ export class Endpoint {
         resolve(attempt);
       });
       this.#silence.callStarted(requestBytes);
-      // With `until`, the call outlasts this endpoint.
+      // A call with an `until` signal is not cancelled when the endpoint is abandoned.
       const open = { sentMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#calls.add(open);
       const forget = [onAbort(budget.signal, cancel), onAbort(until, cancel)];
     });
   }
 
-  /** The stream fails when the endpoint is abandoned. */
+  /** Opens a bidirectional stream, which fails when the endpoint is abandoned. */
   stream<Request, Response>({
     path,
     requestSerialize,
@@ -165,13 +174,14 @@ export class Endpoint {
     stream.on("data", () => this.#answered());
     stream.once("status", () => {
       this.#ended(open);
-      // grpc-js reports a cancellation in the turn in which a stream was made, but starts the stream all the same.
+      // If a stream is cancelled right after its creation, grpc-js reports that but still starts it. So it is cancelled
+      // again.
       setImmediate(open.cancel);
     });
     return stream;
   }
 
-  /** Ends the calls that can go elsewhere, and closes the connection after the others. */
+  /** Cancels the calls that can be retried elsewhere, and closes the connection once the remaining calls have ended. */
   abandon(): void {
     this.#isAbandoned = true;
     clearInterval(this.#checks);
@@ -190,7 +200,10 @@ export class Endpoint {
     this.#silence.answered();
   }
 
-  /** A paused member and a dead link close no connection. So a time without answers is probed. */
+  /**
+   * Probes a silent endpoint, and abandons it if the probe times out. A paused member or a dead link never closes the
+   * connection.
+   */
   #check(): void {
     this.#silence.check(this.#channel.receivedBytes);
     if (this.#isProbing && this.#silence.isTooLong) return this.abandon();
@@ -201,7 +214,7 @@ export class Endpoint {
     void this.#probe();
   }
 
-  /** Makes a call that also fails without a leader. It has no deadline, because it may wait behind large messages. */
+  /** Checks that the member responds and has a leader. The call has no deadline, because it may queue behind large messages. */
   async #probe(): Promise<void> {
     const sentMs = performance.now();
     this.#isProbing = true;
@@ -212,12 +225,15 @@ export class Endpoint {
     else if (this.#heardMs < sentMs) this.abandon();
   }
 
-  /** Returns the failure of the first call if TLS may be its cause, and reports it if that is certain. */
+  /**
+   * Returns an error with TLS advice if TLS may have caused `status`, or else null. Calls `onTlsFailure` if the cause
+   * is certain.
+   */
   #tlsFailure(status: Grpc.ServiceError): KvError | null {
     const { onTlsFailure } = this.#dialing;
     if (onTlsFailure === undefined) return null;
     const { tlsError, tlsAdvice } = this.#channel;
-    // RaftKV accepts the connection, so that it can tell the client what is wrong.
+    // RaftKV completes the handshake even with a bad client certificate, and explains the problem in the call's status.
     const isRefused = isCertificateRefusal(endingOf(status));
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
     if (problem === null) {
@@ -227,7 +243,7 @@ export class Endpoint {
       });
     }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
-    // Another IP address of the name may only be slow.
+    // After a timeout, the TLS failure is not final: another IP address of the host may work, and only be slow.
     if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
     return error;
   }

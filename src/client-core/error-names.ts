@@ -12,14 +12,17 @@ const SHARED_TEXTS = {
   denied: "permission denied",
 } as const satisfies Record<string, EtcdErrorText>;
 
-/** RaftKV never sends these. */
+/** The error texts that only etcd sends. */
 const ETCD_TEXTS = {
   learner: "rpc not supported for learner",
   oldToken: "revision of auth store is old",
   passwordless: "authentication failed, password was given for no password user",
 } as const;
 
-/** Texts with numbers in them. Released members send the first, and gRPC libraries the second, without a reason. */
+/**
+ * Patterns for errors whose text varies, and which have no reason trailer. Members send the first, and gRPC libraries
+ * the second.
+ */
 const PATTERNS = [
   ["historyCompacted", /^revision \d+ is compacted:/],
   ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
@@ -31,7 +34,7 @@ const NAMES: ReadonlyMap<string, ErrorName> = new Map(
   Object.entries({ ...SHARED_TEXTS, ...ETCD_TEXTS }).map(([name, text]) => [text, name as ErrorName]),
 );
 
-/** The status, as the cancellation of a watch has it, and the Go package that has made the error. */
+/** Matches the prefixes of an error text: the gRPC status in a watch's `cancel_reason`, and the name of etcd's Go package. */
 const PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
 
 /** Returns the name of the message of a status, or of the `cancel_reason` of a watch; null if it has none. */

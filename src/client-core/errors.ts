@@ -23,9 +23,9 @@ export type KvErrorCode =
 export class KvError extends Error {
   override readonly name = "KvError";
   readonly code: KvErrorCode;
-  /** Of a watch that is "compacted": the revision of the compaction. Of an "invalidValue" that was read: its revision. */
+  /** The compaction revision if a watch fails with "compacted", or the value's revision if a read fails with "invalidValue". */
   readonly revision: number | undefined;
-  /** Of an "invalidValue" that was read: its key. */
+  /** The key whose value made a read fail with "invalidValue". */
   readonly key: string | undefined;
 
   constructor(

@@ -1,4 +1,4 @@
-/** The failure of one attempt over grpc-js, as programs see it. */
+/** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
 import { classify, endingOf, type Meaning } from "./meaning.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
@@ -21,7 +21,10 @@ export function failureOf(
   };
 }
 
-/** A write gets this answer only if a frontend has replaced its cluster since the call before. */
+/**
+ * Returns the failure for a response from a foreign cluster. A write gets one only if a frontend has just replaced its
+ * cluster.
+ */
 export function otherCluster(address: string): Failure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };

@@ -1,9 +1,9 @@
-/** The token of a user. All calls that share it also share each login. */
+/** Holds a user's auth token. Concurrent calls that need a new token share one login. */
 import type { Clock } from "../base/clock.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { isNamed, meaningIn } from "./meaning.ts";
 
-/** A login costs a member a hash of the password, and etcd an entry of its log. */
+/** The minimum time between logins after denials. Each login costs a password hash, and in etcd also a log entry. */
 const PAUSE_MS = 1000;
 
 export interface Account {
@@ -20,10 +20,10 @@ export class Login {
   #token: string | null = null;
   #isAuthOff = false;
   #pending: Promise<boolean> | null = null;
-  /** Follows a login that a denial has caused. */
+  /** The pause after a login that a denied call has triggered, with the error of that login if it was refused. */
   #pause: { readonly untilMs: number; readonly refusal?: unknown } = { untilMs: -Infinity };
 
-  /** `accounts` is called for each login, because a password may have changed. They are tried in turn. */
+  /** `accounts` returns the accounts to try, in order. It is called for each login, because a password may have changed. */
   constructor(accounts: () => Promise<readonly Account[]>, clock: Pick<Clock, "nowMs">) {
     this.#accounts = accounts;
     this.#clock = clock;
@@ -38,7 +38,10 @@ export class Login {
     return this.#pending;
   }
 
-  /** Returns the credentials of the user. `otherwise`, which may be those of root, count only while the cluster has no authentication. */
+  /**
+   * Returns credentials with the user's token. The fallback `otherwise` may act as root, so it is used only while
+   * authentication is off.
+   */
   credentials(otherwise: Credentials): Credentials {
     return (address) => {
       if (this.#token !== null) return [["token", this.#token]];
@@ -46,7 +49,10 @@ export class Login {
     };
   }
 
-  /** Resolves also if the cluster has no authentication; to false if there is no account. Rejects as `authenticate`. */
+  /**
+   * Logs in. Resolves to true also if authentication is off, and to false if there is no account. Passes on errors of
+   * `authenticate`.
+   */
   logIn(authenticate: Authenticate): Promise<boolean> {
     return (this.#pending ??= this.#tryAccounts(authenticate).finally(() => (this.#pending = null)));
   }
@@ -64,7 +70,10 @@ export class Login {
     return this.#logInAfterDenial(authenticate);
   }
 
-  /** A call without a token is denied, and not asked for a user, if it is native or comes with a certificate. */
+  /**
+   * Logs in after "permission denied". A call without a token gets that error, instead of a request to log in, if it
+   * uses RaftKV's own API or a client certificate.
+   */
   async #logInAfterDenial(authenticate: Authenticate): Promise<boolean> {
     if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {
       if (this.#pause.refusal !== undefined) throw this.#pause.refusal;

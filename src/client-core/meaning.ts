@@ -1,4 +1,4 @@
-/** What the failure of one attempt means, for every caller and both transports. */
+/** Classifies failed attempts for all clients: the error code, whether a write took effect, and what may make a retry succeed. */
 import type { ServiceError } from "@grpc/grpc-js";
 import { GrpcError, REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
@@ -6,9 +6,9 @@ import type { Reason } from "../net/wire/etcd-errors.ts";
 import type { KvErrorCode } from "./errors.ts";
 import { errorNameOf, type ErrorName } from "./error-names.ts";
 
-/** How an attempt has ended. */
+/** The status of a failed attempt, in a form that is the same for all transports. */
 export interface Ending {
-  /** One of STATUS. */
+  /** The gRPC status code. */
   readonly status: number;
   readonly reason: Reason | null;
   readonly name: ErrorName | null;
@@ -17,8 +17,9 @@ export interface Ending {
 export interface Meaning {
   readonly code: KvErrorCode;
   /**
-   * Of a write. "noneEver": the state machine has refused it, so no attempt with the same ids has taken effect.
-   * "unknownEver": the cluster no longer has the answer.
+   * Whether a failed write took effect. "none" and "unknown" describe this attempt alone.
+   * "noneEver": the state machine refused the write, so no earlier attempt took effect either.
+   * "unknownEver": the cluster has lost the result, so no retry can find it out.
    */
   readonly effect: "none" | "noneEver" | "unknown" | "unknownEver";
   /** What may make another attempt succeed; null: nothing. */
@@ -49,7 +50,7 @@ const BY_REASON: ReadonlyMap<Reason | null, Row> = new Map<Reason, Row>([
   ["overloaded", ["overloaded", "none", "waiting"]],
 ]);
 
-/** After any other status, the call may have been served. */
+/** The statuses which prove that the server refused the call. After any other status, the call may have been served. */
 const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
@@ -60,7 +61,7 @@ const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
   [STATUS.unimplemented]: "unsupported",
 };
 
-/** Only the effect depends on `isRaftKv`, and false is the cautious choice. */
+/** Classifies a failed attempt. `isRaftKv` changes only the `effect`, and false is the safe choice for an unknown server. */
 export function classify(ending: Ending, isRaftKv: boolean = false): Meaning {
   const [code, effect, remedy] =
     BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
@@ -68,7 +69,8 @@ export function classify(ending: Ending, isRaftKv: boolean = false): Meaning {
 }
 
 function byStatus({ status, reason }: Ending, isRaftKv: boolean): Row {
-  // From etcd or its proxy, the same text is any deadline of Go, also that of a write that was proposed.
+  // Only RaftKV means "not proposed" by "context deadline exceeded". etcd and its proxy also send it for proposed
+  // writes.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
   const refusal = REFUSALS[status];
   if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
@@ -99,7 +101,7 @@ export function mayHaveApplied(error: ServiceError): boolean {
   return effect === "unknown" || effect === "unknownEver";
 }
 
-/** Reads the error of either transport. */
+/** Extracts the status from an error of RaftKV's gRPC client or of grpc-js. */
 export function endingOf(error: GrpcError | ServiceError): Ending {
   if (error instanceof GrpcError)
     return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
@@ -108,7 +110,10 @@ export function endingOf(error: GrpcError | ServiceError): Ending {
   return { status, reason: reasonOf({ reason, message }), name: errorNameOf(message) };
 }
 
-/** Returns how the attempt has ended that is among the causes of an error; null if there is none, or if an earlier one may have taken effect. */
+/**
+ * Finds the gRPC status in an error's chain of causes. Returns null if there is none, or if an earlier attempt may have
+ * taken effect.
+ */
 export function endingIn(error: unknown): Ending | null {
   if (!(error instanceof Error) || ("code" in error && error.code === "unknownOutcome")) return null;
   if (error instanceof GrpcError) return endingOf(error);
@@ -129,12 +134,12 @@ export function isCompacted(error: unknown): error is Error {
   return meaningIn(error)?.code === "compacted";
 }
 
-/** Returns whether the other side does not have the method, as etcd or an earlier release. */
+/** Returns whether the server lacks the method, because it is etcd or an earlier release. */
 export function isUnknownCall(error: unknown): boolean {
   return meaningIn(error)?.code === "unsupported";
 }
 
-/** Returns whether the caller lacks a right. etcd says "userNotFound" of a certificate that names no user. */
+/** Returns whether the caller lacks permission. etcd reports "userNotFound" for a certificate whose name is not a user. */
 export function isDenial(error: unknown): boolean {
   return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
 }

@@ -1,6 +1,12 @@
-/** Tells a cluster that has replaced a client's own, as after a restore, from an unrelated one behind a wrong address. */
+/**
+ * Decides whether a foreign cluster id means that the client's cluster was replaced, as by a restore, or that an
+ * address is wrong.
+ *
+ * Example: the client has seen its cluster at A, B and C. If all three answer with another id, the cluster was
+ * replaced. If only A does, and B and C are down, it counts as replaced after 5 s.
+ */
 
-/** While some addresses do not answer, the client's cluster gets this long to return there. */
+/** How long the client waits for its own cluster at the unreachable addresses, before it accepts a replacement. */
 const PATIENCE_MS = 5000;
 
 export class Replacement {
@@ -19,7 +25,7 @@ export class Replacement {
     if (this.#foreignSinceMs.size > 0) this.#foreignSinceMs.clear();
   }
 
-  /** A member without a leader names no cluster. It may be of the client's cluster, which then has only lost its majority. */
+  /** Restarts the wait after a "no leader" error. That error has no cluster id, so it may come from the client's own cluster. */
   recordFailure({ message }: Error): void {
     if (message.includes("no leader")) this.#foreignSinceMs.clear();
   }

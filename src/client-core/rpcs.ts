@@ -14,7 +14,7 @@ const ETCD_OPTIONS: CodecOptions = {
 };
 const RAFT_OPTIONS: CodecOptions = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
 
-/** A generated type as it is sent. */
+/** A generated message type as a request: all fields are optional, and numbers may replace bigints. */
 export type Sent<Value> = Value extends bigint
   ? bigint | number
   : Value extends Uint8Array
@@ -37,7 +37,10 @@ export function rpc<Service extends keyof Services, Name extends keyof Services[
   return rpcByName(service, name, ETCD_OPTIONS) as RpcOf<Services[Service][Name]>;
 }
 
-/** `options` are for etcd's messages. The schema is parsed at the first call, because members load this module, too. */
+/**
+ * Returns the descriptor of a method. `options` apply only to etcd's messages. The schema is parsed lazily, because
+ * members also import this module.
+ */
 export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
   const isNative = service.startsWith("raft.");
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
@@ -60,7 +63,7 @@ export const RPCS = {
   watch: rpc("etcdserverpb.Watch", "Watch"),
   grant: rpc("etcdserverpb.Lease", "LeaseGrant"),
   revoke: rpc("etcdserverpb.Lease", "LeaseRevoke"),
-  /** A stream with one request and one response looks like a unary call. */
+  /** LeaseKeepAlive is a stream, but with one request and one response it can be called like a unary method. */
   renew: rpc("etcdserverpb.Lease", "LeaseKeepAlive"),
   members: rpc("etcdserverpb.Cluster", "MemberList"),
   status: rpc("etcdserverpb.Maintenance", "Status"),

@@ -1,27 +1,38 @@
 /**
- * Tells a dead connection from a narrow one. On a narrow link, the answer to a probe waits behind large messages, so the bytes that arrive
- * decide. Bytes that leave prove nothing: kernels and proxies accept megabytes for a dead peer.
+ * Distinguishes a dead connection from a slow one. On a slow link, the answer to a probe queues behind large messages,
+ * so received bytes count as a sign of life. Sent bytes do not: kernels and proxies accept megabytes for a dead peer.
+ *
+ * Example with a timeout of 1 s: a probe fails after 1 s of silence, but after 3 s while a put of 64 KiB is in flight.
  */
 export const CHECK_MS = 500;
 
-/** A request up to this size is one frame. Many of them are answered one after the other, however narrow the link is. */
+/**
+ * Requests up to this size fit one HTTP/2 frame. They get no extra time, because their answers keep arriving even on a
+ * slow link.
+ */
 const SMALL_BYTES = 16 * 1024;
-/** A proxy sends pings, and window updates for each call, also while the member behind it is paused. */
+/** This many bytes per check are no sign of life: a proxy sends pings and window updates even while its member is paused. */
 const CONTROL_BYTES = 256;
 const CONTROL_BYTES_PER_CALL = 32;
-/** A server may take much of an upload without a word, and a lost packet holds up a download. So many bytes in transit excuse one more timeout. */
+/**
+ * The allowed silence grows by one timeout per this many bytes in transit. A server may receive much of an upload
+ * without replying, and a lost packet stalls a download.
+ */
 const BYTES_PER_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUTS = 5;
 
 export class Silence {
   readonly #timeoutMs: number;
-  /** Counted in checks, so that a pause of this process is not blamed on the peer. */
+  /**
+   * How long the peer has been silent. It is summed per check, not read from a clock, so that a pause of this process
+   * does not count.
+   */
   #silentMs = 0;
-  /** Of the large requests whose calls are open. */
+  /** The total size of the large requests in flight. */
   #uploadBytes = 0;
-  /** Of the large requests whose calls have ended since the last answer. A cancelled request still occupies the link. */
+  /** The total size of the large requests that have ended since the last answer. A cancelled request still occupies the link. */
   #endedBytes = 0;
-  /** What has arrived of messages that are not complete. */
+  /** The bytes received of responses that are still incomplete. */
   #downloadBytes = 0;
   #receivedBytes = 0;
   #callsSinceCheck = 0;
@@ -31,7 +42,7 @@ export class Silence {
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Whether an open probe has had its time. */
+  /** Whether the silence has lasted long enough to fail the pending probe. */
   get isTooLong(): boolean {
     const transitBytes = this.#uploadBytes + this.#endedBytes + this.#downloadBytes;
     const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
@@ -59,7 +70,7 @@ export class Silence {
     this.#silentMs = 0;
   }
 
-  /** Call this every CHECK_MS, with all that the socket has received. */
+  /** Updates the length of the silence. Call it every CHECK_MS, with the total bytes that the socket has received. */
   check(receivedBytes: number): void {
     const newBytes = receivedBytes - this.#receivedBytes;
     const isUploading = newBytes > 0 && this.#uploadBytes + this.#endedBytes > 0;

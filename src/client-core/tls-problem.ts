@@ -24,7 +24,10 @@ const PROBLEMS: readonly (readonly [code: RegExp, problem: string])[] = [
   ],
 ];
 
-/** Returns what is wrong with the TLS settings of either side. null: the error may pass, as a reset during the handshake does. */
+/**
+ * Returns what is wrong with either side's TLS settings; null if the error may be transient, such as a reset during the
+ * handshake.
+ */
 export function tlsProblemOf(error: NodeJS.ErrnoException | null): string | null {
   const code = String(error?.code);
   const problem = PROBLEMS.find(([pattern]) => pattern.test(code))?.[1];

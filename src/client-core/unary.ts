@@ -6,7 +6,7 @@ import type { Rpc } from "../net/wire/rpc.ts";
 
 export type Attempt<Response> = { readonly response: Response } | { readonly error: Grpc.ServiceError };
 
-/** Calls `done` once, later. Returns a function that cancels the call. */
+/** Starts the call, and calls `done` once, asynchronously. Returns a function that cancels the call. */
 export function callUnary<Request, Response>(
   channel: Grpc.ChannelInterface,
   { path, responseDeserialize }: Rpc<Request, Response>,

@@ -4,7 +4,7 @@ import { formatClientCall } from "../net/wire/client-call.ts";
 export interface WriteId {
   /** Returns the metadata for an attempt. `isRepeated`: an earlier one may have taken effect. */
   header(isRepeated: boolean): string;
-  /** The write will not be sent again. */
+  /** Records that the write will not be sent again. */
   finish(): void;
 }
 
@@ -15,7 +15,7 @@ export class WriteIds {
   #newest = 0;
   #pending = 1;
 
-  /** `revision` is one that the store has had. */
+  /** Returns the id of a new write. `revision` is any revision that the store had before the write. */
   next(user: string, revision: number): WriteId {
     const call = ++this.#newest;
     const ids = {
