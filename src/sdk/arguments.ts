@@ -1,4 +1,4 @@
-/** Checks what a program passes, which need not be written in TypeScript. Every function throws KvError "invalidArgument". */
+/** Validates arguments at run time, because callers may use plain JavaScript. Every function throws KvError "invalidArgument". */
 import { invalidArgument } from "../client-core/errors.ts";
 import type { Bytes, Keys, Lease } from "./types.ts";
 
@@ -40,13 +40,13 @@ export function keyAfter(key: Uint8Array): Buffer {
   return Buffer.concat([key, LOWEST]);
 }
 
-/** Returns 0 for undefined. */
+/** Validates an optional integer argument. Returns 0 for undefined. */
 export function integerOf(given: number | undefined, name: string, least: number = 1): number {
   if (given === undefined || (Number.isSafeInteger(given) && given >= least)) return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
 }
 
-/** Accepts undefined. */
+/** Throws unless the argument is undefined or has this type. */
 export function requireType(given: unknown, type: "boolean" | "function", name: string): void {
   if (given !== undefined && typeof given !== type)
     throw invalidArgument(`${name} must be a ${type}, not ${typeof given}`);
@@ -63,7 +63,7 @@ export function kindOf(given: unknown): string {
   return Object.prototype.toString.call(given).slice("[object ".length, -1);
 }
 
-/** A misspelt `ttl` or `guard` must not be ignored. */
+/** Throws if the object has a property outside `names`, so that a misspelt `ttl` or `guard` is not silently ignored. */
 export function requireOnly(given: object, ...names: readonly string[]): void {
   if (kindOf(given) !== "Object")
     throw invalidArgument(`expected an object with ${names.join(", ")}, not ${kindOf(given)}`);

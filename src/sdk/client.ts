@@ -31,7 +31,10 @@ export function newClient(connection: Connection): Client {
     return { connection, name, value, newLease: (budget) => holdings.newLease(ttl, budget) };
   };
 
-  /** Lets `close` and the caller's signal abort the signal of a lock. A signal that times out was meant for the wait. */
+  /**
+   * Aborts the lock's signal when the client closes or the caller aborts. A timeout signal is ignored: it limits only
+   * the acquisition.
+   */
   const forwardAborts = (lock: HeldLock, { signal }: CallOptions): HeldLock => {
     const forgetCaller = onAbort(signal, () => {
       if (signal?.reason?.name !== "TimeoutError") lock.abort(signal?.reason);
@@ -61,7 +64,7 @@ export function newClient(connection: Connection): Client {
     return holdings.keep(await waitForLock(name, value, options));
   };
 
-  // As a listener or in `then`, it is passed anything, such as "SIGTERM". So unknown options are not refused.
+  // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
   const close = async (options?: CloseOptions): Promise<void> =>
     holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 

@@ -1,4 +1,4 @@
-/** How a program reaches its endpoints: with the names and the TLS of Node.js. */
+/** Opens the SDK's connections, with the DNS resolver and the TLS library of Node.js. */
 import { lookup } from "node:dns/promises";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
@@ -14,7 +14,7 @@ import type { ConnectOptions } from "./types.ts";
 
 type TlsOptions = NonNullable<ConnectOptions["tls"]>;
 
-/** `tls` null: without TLS. Throws KvError. */
+/** Returns the dial settings, for plain text if `tls` is null. Throws KvError for invalid TLS options. */
 export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dial"> {
   const context = tls === null ? null : contextOf(tls);
   return {
@@ -28,7 +28,7 @@ export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dia
   };
 }
 
-/** The lookups in flight. None can be cancelled, and each occupies a thread of the process. */
+/** The in-flight DNS lookups, by host. They are shared, because each occupies a thread and cannot be cancelled. */
 const lookups = new Map<string, Promise<readonly string[]>>();
 
 async function lookUp(host: string): Promise<readonly string[]> {
@@ -68,7 +68,7 @@ async function secured(plain: Socket, host: string, secureContext: SecureContext
     // The name that is sent to a server must not be an IP address. The certificate is still checked against that address.
     servername: isIP(host) === 0 ? host : "localhost",
     checkServerIdentity: (_, given) => checkServerIdentity(host, given),
-    // Also with NODE_TLS_REJECT_UNAUTHORIZED=0.
+    // Set explicitly, so that NODE_TLS_REJECT_UNAUTHORIZED=0 cannot disable the check.
     rejectUnauthorized: true,
   });
   socket.on("error", () => {});

@@ -1,8 +1,9 @@
 import { following } from "../client-core/budget.ts";
 
 /**
- * Returns the generator of `start`, whose `return()` and `throw()` first abort its signal. A plain generator queues both behind a pending
- * `next()`, which on a quiet key never settles. The signal also follows `closing`.
+ * Wraps the generator from `start`, so that `return()` and `throw()` first abort its signal. A plain generator queues
+ * both behind a pending `next()`, which never settles if the watched key does not change. `closing` also aborts the
+ * signal.
  */
 export function endable<Item>(
   signal: AbortSignal | undefined,
@@ -39,6 +40,6 @@ export function endable<Item>(
       return inner.throw(error);
     },
   };
-  // It inherits Symbol.asyncIterator, and Symbol.asyncDispose where the runtime has it.
+  // The wrapper inherits Symbol.asyncIterator from the generator, and Symbol.asyncDispose if the runtime has it.
   return Object.assign(Object.create(inner), methods);
 }

@@ -7,16 +7,19 @@ import { HeldLease } from "./lease.ts";
 import type { HeldLock } from "./locks.ts";
 import { warn } from "./warning.ts";
 
-/** How long the holder of a lock without a work has to release it. The client cannot see when such a holder has stopped. */
+/**
+ * How long `close` waits for the release of a lock taken without `withLock`. The client cannot tell when such a holder
+ * has stopped.
+ */
 const RELEASE_MS = 250;
 /** The default timeout of `close`. */
 export const CLOSE_MS = 5000;
 
-/** A running function of `withLock`. */
+/** A running callback of `withLock`. */
 interface Work {
-  /** That of its lock, and those that it has taken. */
+  /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
-  /** Aborted when `close` need not wait for it any longer. */
+  /** Aborted when `close` no longer needs to wait for the callback. */
   readonly awaited: AbortController;
 }
 
@@ -24,13 +27,16 @@ export class Holdings {
   readonly #connection: Connection;
   readonly #closing = new AbortController();
   readonly #renewed = new Set<HeldLease>();
-  /** No longer renewed, but the cluster may still have them. */
+  /** Leases that are no longer renewed, but may not have expired yet. */
   readonly #expiring = new Set<HeldLease>();
   readonly #locksWithoutWork = new WeakMap<HeldLease, HeldLock>();
   readonly #works = new Set<Work>();
-  /** The works from within which the present code was called. */
+  /** The `withLock` callbacks that enclose the running code. */
   readonly #enclosing = new AsyncLocalStorage<readonly Work[]>();
-  /** A write can take several calls, and the connection knows only the one in flight. */
+  /**
+   * The number of unfinished write operations. The connection cannot count them, because one operation can take several
+   * calls.
+   */
   #openWrites = 0;
   #refusesWrites = false;
   readonly #writesEnded = new AbortController();
@@ -56,7 +62,7 @@ export class Holdings {
     }
   }
 
-  /** Returns a write for whose calls `close` waits. */
+  /** Wraps a write operation, so that `close` waits for it. */
   awaitedAtClose<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
     return (async (...args) => {
       if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
@@ -88,7 +94,10 @@ export class Holdings {
     return lease;
   }
 
-  /** Keeps a lock until its signal fires. It is not revoked then, because its holder needs time to stop. */
+  /**
+   * Renews a lock until its signal aborts. The lease is then left to expire instead of being revoked, so that the
+   * holder has time to stop.
+   */
   keep(lock: HeldLock): HeldLock {
     this.closing.throwIfAborted();
     this.#locksWithoutWork.set(lock.lease, lock);
@@ -115,17 +124,18 @@ export class Holdings {
       return result;
     } finally {
       this.#works.delete(work);
-      // On Node.js 20, an enabled storage slows down every promise of the process.
+      // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
       if (this.#works.size === 0) this.#enclosing.disable();
       work.awaited.abort();
       await lock.release();
     }
   }
 
-  /** The deadline of the first call counts. Never rejects. */
+  /** Releases all locks and leases, and closes the connection. Repeated calls keep the first deadline. Never rejects. */
   close(deadline: number): Promise<void> {
     this.#deadline ??= deadline;
-    // A work that awaits this call cannot end. It looks the same as a signal handler that the work has installed, so a finite timeout stays.
+    // A `withLock` callback that awaits `close` without a deadline would deadlock, so the wait for it is limited. The
+    // wait is not skipped, because the caller may only be a signal handler that the callback has installed.
     if (this.#deadline === Infinity)
       for (const { awaited } of this.#enclosingWorks())
         void sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
@@ -146,7 +156,8 @@ export class Holdings {
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#works];
     for (const { awaited } of running) awaited.abort();
-    // The leases of a work that still runs are left to expire. A revocation would let a second holder start at once.
+    // The leases of a callback that still runs are left to expire. Revoking them would let a second holder start at
+    // once.
     const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();

@@ -32,7 +32,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
       tlsFailures.set(address, error);
       if (isConnecting && addresses.every((each) => tlsFailures.has(each))) connection.close();
     },
-    // A member without a leader then refuses calls and ends watches, instead of letting them wait.
+    // With this header, a member without a leader refuses calls and ends watches, instead of letting them wait.
     headersOf: () => ({ hasleader: "true" }),
     login: user === undefined || password === undefined ? null : { name: user, password },
     timeoutMs,
@@ -50,7 +50,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   }
 }
 
-/** Returns the error of `connect`. It has closed its connection if TLS has failed at every address. */
+/** Adds the TLS failures to an error of `connect`. The code "closed" means that TLS has failed at every address. */
 function withTlsFailures(error: unknown, failures: readonly KvError[]): unknown {
   if (failures.length === 0 || !hasCode(error, "closed", "unavailable")) return error;
   const problems = failures.map(({ message }) => message).join("; ");

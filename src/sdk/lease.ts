@@ -7,12 +7,16 @@ import { RPCS } from "../client-core/rpcs.ts";
 import type { CallOptions, Lease } from "./types.ts";
 
 const DEFAULT_TTL_SECONDS = 15;
-/** Renewals in the time that a lease has. */
+/** How often a lease is renewed per TTL. */
 const RENEWALS = 6;
-/** The part of its time for which a lease is trusted. The rest is for its holder to stop, and for clocks that run at different rates. */
+/**
+ * The fraction of the TTL for which a lease counts as held. The rest lets its holder stop, and covers clock drift.
+ * Example: a lease of 15 s is renewed every 2.5 s. After 10 s without a renewal its signal aborts, 5 s before it can
+ * expire.
+ */
 const TRUSTED = 2 / 3;
 
-/** Rejects with KvError, but never with "unknownOutcome": a lease whose id is lost has no keys, and expires. */
+/** Grants a lease. Rejects with KvError, but never with "unknownOutcome": a lease whose id is lost has no keys, and expires. */
 export async function grant(
   connection: Connection,
   ttl: number,
@@ -35,7 +39,7 @@ export class HeldLease implements Lease {
   /** Why the last renewal has failed. */
   #failure: KvError | undefined;
   readonly #ttlMs: number;
-  /** When the last successful renewal was sent. The leader counts from when it got that, which is later. */
+  /** When the last successful renewal was sent. That is a safe bound, because the leader starts the TTL later, on receipt. */
   #renewedMs: number;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #disposing: Promise<void> | null = null;
@@ -53,7 +57,8 @@ export class HeldLease implements Lease {
     for (;;) {
       const sentMs = performance.now();
       const granted = await grant(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      // A grant that has waited for a failover leaves no time to renew it. That lease has no keys, and expires.
+      // A grant that was delayed, as by a failover, leaves too little time to renew. That lease is left to expire, and
+      // a new one is granted.
       if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * TRUSTED) / 2)
         return new HeldLease(connection, granted, sentMs);
     }
@@ -83,7 +88,10 @@ export class HeldLease implements Lease {
     this.#end("is no longer renewed");
   }
 
-  /** Aborts the signal if that is due. After a pause of the process, other code may run before the timer. */
+  /**
+   * Aborts `signal` if the last renewal is too old. Callers also check directly, because after a process pause they may
+   * run before the timer.
+   */
   checkTime(): void {
     clearTimeout(this.#timer);
     const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED * this.#ttlMs });
@@ -111,7 +119,8 @@ export class HeldLease implements Lease {
 
   async #tryToRevoke(): Promise<void> {
     const budget = this.#connection.budgetOf({ timeoutMs: Math.min(2000, this.#ttlMs) });
-    // An id is never granted again, so this may be repeated also with etcd. Otherwise a lock would stay until it expires.
+    // The revoke is retried like a read, even with etcd, because lease ids are never reused. Otherwise a lock would
+    // stay until it expires.
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
   }
 

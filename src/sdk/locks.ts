@@ -1,6 +1,9 @@
 /**
- * Locks and elections, with the keys of etcd's Go client. Each contender puts NAME/LEASE with its lease. The oldest key under NAME/ holds the
- * lock, and every other one waits for the deletion of the key before it.
+ * Locks and elections, with the same keys as etcd's Go client. Each contender puts NAME/LEASE with its lease. The
+ * oldest key under NAME/ holds the lock, and every other contender waits for the deletion of the key before its own.
+ *
+ * Example: A, B and C create their keys at revisions 10, 12 and 15. A holds the lock with fencing token 10, B watches
+ * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { bytesOf, keyOf, rangeOf, requireOptions, type Range } from "./arguments.ts";
@@ -24,7 +27,7 @@ export interface Contender {
 
 export interface HeldLock extends Lock {
   readonly lease: HeldLease;
-  /** Unlike `signal`, it does not follow `abort`. */
+  /** Aborts when the lock is no longer held. Unlike `signal`, it is not triggered by `abort()`. */
   readonly lost: AbortSignal;
   /** Aborted when the holder calls `release`. */
   readonly released: AbortSignal;
@@ -32,15 +35,15 @@ export interface HeldLock extends Lock {
   abort(reason: unknown): void;
 }
 
-/** A guard, and a revision at which it was first in the queue. */
+/** The guard of an acquired lock, and a revision at which its key was first in the queue. */
 type Turn = readonly [Guard, number];
 
-/** Resolves when it is the contender's turn. One that loses its lease while it waits queues again. Rejects with KvError. */
+/** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
 export function acquire(contender: Contender, budget: Budget): Promise<HeldLock> {
   return acquireBy(waitForTurn, contender, budget);
 }
 
-/** Resolves to undefined if the lock is held. Rejects with KvError. */
+/** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
 export async function acquireIfFree(contender: Contender, budget: Budget): Promise<HeldLock | undefined> {
   // With this read, polling a held lock costs no writes.
   const { kvs } = await contender.connection.read(
@@ -106,7 +109,7 @@ async function takeFreeTurn(
     success: [{ request_put: { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id } }],
     failure: [{ request_range: { key: keyOf(key) } }],
   };
-  // This may be repeated also with etcd: a second attempt finds the key of the first.
+  // The transaction is retried like a read, even with etcd: a second attempt finds the key that the first has put.
   const response = await connection.read(RPCS.txn, request, stepOf(connection, budget));
   const created = response.succeeded
     ? revisionOf(response)
@@ -156,10 +159,11 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
     held.abort(new KvError("lockLost", `the lock ${guard.key} is not held: ${cause.message}`, { cause }));
   onAbort(lease.signal, () => {
     const { reason } = lease.signal;
-    // A restore gives the same cause, whether a renewal or the watch of the key finds it first.
+    // The cause is unwrapped, so that a restore gives the same error whether a renewal or the key's watch notices it
+    // first.
     lose(hasCode(reason.cause, "clusterChanged") ? reason.cause : reason);
   });
-  // An operator can delete the key, which renewals would not show.
+  // The lock's key is watched, because an operator can delete it while lease renewals keep succeeding.
   const watchKey = async (): Promise<void> => {
     for (let checked = revision; !signal.aborted;) {
       await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
@@ -211,7 +215,7 @@ export async function* observe(
   name: string,
   options: CallOptions,
 ): AsyncGenerator<Leader | undefined> {
-  /** null: nothing was yielded yet. */
+  /** The mod revision of the leader that was yielded last; undefined for no leader, and null before the first yield. */
   let told: bigint | undefined | null = null;
   for (;;) {
     try {

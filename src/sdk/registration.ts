@@ -21,15 +21,18 @@ interface Registrant {
 export class HeldRegistration implements Registration {
   readonly #registrant: Registrant;
   readonly #ended: AbortController;
-  /** The leases of this registration that may have the key. */
+  /** The leases of this registration to which the key may still be attached, by id. */
   readonly #leases = new Map<bigint, HeldLease>();
   #lease: HeldLease;
   /** The lease that the key had when it was last read. */
   #owner: bigint | undefined;
   #connection: Connection;
-  /** Whether the key is to be put whatever its lease is. A backup can have the key of a process that is long gone. */
+  /**
+   * Whether to overwrite the key even if it has a foreign lease. A restored backup can hold the key of a process that
+   * is long gone.
+   */
   #reclaims = false;
-  /** The last warning since the key was in place. Retries do not repeat it. */
+  /** The last warning since the key was last registered, so that retries do not repeat it. */
   #warning: string | undefined;
 
   private constructor(registrant: Registrant, lease: HeldLease) {
@@ -50,7 +53,7 @@ export class HeldRegistration implements Registration {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
       const lease = await newLease(budget, connection);
-      // The read refuses a user that could not watch the key.
+      // The read makes the transaction fail early if the user lacks the permission to watch the key.
       const success = [
         { request_range: { key, count_only: true } },
         { request_put: { key, value, lease: lease.id } },
@@ -84,13 +87,13 @@ export class HeldRegistration implements Registration {
     return this.close();
   }
 
-  /** Revokes instead of deleting, because the key may belong to a successor by now. */
+  /** Ends the registration. It revokes the leases instead of deleting the key, which another process may own by now. */
   async #end(reason: KvError): Promise<void> {
     this.#ended.abort(reason);
     await Promise.all(Array.from(this.#leases.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
 
-  /** Rejects when the registration has ended, or with an error that waiting cannot cure. */
+  /** Puts the key again whenever it is lost. Rejects when the registration is closed, or after a permanent error. */
   async #keepRegistered(): Promise<never> {
     const { signal } = this;
     for (let failures = 0; ;) {
@@ -124,7 +127,7 @@ export class HeldRegistration implements Registration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
-    // A key that a successor had taken stays with the successor.
+    // The key is not reclaimed if another process had already taken it over.
     this.#reclaims ||= this.#owner === undefined || this.#leases.has(this.#owner);
   }
 
@@ -134,7 +137,10 @@ export class HeldRegistration implements Registration {
     warn(`the registration of ${JSON.stringify(this.#registrant.key.toString())} ${what}`);
   }
 
-  /** Leaves the key of another process alone. Otherwise two processes would take it from each other without end. */
+  /**
+   * Puts the key if it is missing or has a stale lease, or else waits for its next change. The key of another process
+   * is left alone, or the two would overwrite each other forever.
+   */
   async #putOrWatch(lease: HeldLease): Promise<void> {
     const connection = this.#connection;
     const { key, value } = this.#registrant;

@@ -13,7 +13,10 @@ import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
 import { entryOf, type Codec } from "./values.ts";
 
-/** Returns the calls on keys, for one form of values. Watches end when `close` begins, because it may wait for their consumer. */
+/**
+ * Returns the key-value methods for one codec. Watches end as soon as `close` begins, because `close` may wait for
+ * their consumer.
+ */
 export function newStore<Value, Input>(
   connection: Connection,
   codec: Codec<Value, Input>,

@@ -31,7 +31,7 @@ export async function transactionRequest<Input>(
   return { compare: compare.flat(), success, failure };
 }
 
-/** Rejects with KvError, and with "lockLost" if the guard does not hold. */
+/** Runs a transaction. Rejects with KvError, whose code is "lockLost" if the lock of `guard` is no longer held. */
 export async function transact(
   connection: Connection,
   request: Sent<TxnRequest>,

@@ -1,17 +1,20 @@
 /**
- * Queues the updates of one client by key, because at most one of several concurrent updates could succeed. The queues only save retries:
- * an update is also atomic out of turn.
+ * Queues the updates of one client by key, because at most one of several concurrent updates could succeed. The queues
+ * only save retries: an update is atomic without them.
  *
- * An update joins the queues of all its keys at once, and waits only for earlier ones. An update that the function of another one starts
- * has separate queues, one level deeper. So no wait forms a cycle.
+ * Waits cannot form a cycle. An update joins the queues of all its keys at once, and waits only for earlier updates. An
+ * update started inside the callback of another one uses separate queues, one level deeper.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { within, type Budget } from "../client-core/budget.ts";
 
-/** A function can also await a later update that it has not started. So it holds up other views only this long, which leaves time for a retry. */
+/**
+ * How long an update's callback may block the updates of other views (`kv`, `kv.bytes`, `kv.json()`). The callback may
+ * be awaiting one of them, which would deadlock. The limit leaves time for a retry.
+ */
 const MAX_FUNCTION_MS = 2500;
 
-/** Calls the program's function of an update. */
+/** Runs the user's callback of an update. */
 type CallFunction = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
 
 interface Turn {
@@ -19,18 +22,21 @@ interface Turn {
 }
 
 export class Turns {
-  /** The end of the last turn in each queue. */
+  /** For each queue, a promise that resolves when its last update has finished. */
   readonly #ends = new Map<string, Promise<unknown>>();
   readonly #open = new Set<Turn>();
   readonly #enclosing = new AsyncLocalStorage<Turn>();
   #views = 0;
 
-  /** Returns the id of a new view. Within one view, even slow functions keep their turn. */
+  /**
+   * Returns an id for a new view of the store, such as `kv.json()`. Updates of one view never overtake each other,
+   * however slow.
+   */
   addView(): number {
     return ++this.#views;
   }
 
-  /** Runs `update` when it is its turn at all keys, or when the budget has ended. */
+  /** Runs `update` once it is first in the queues of all its keys, or when the budget has ended. */
   async take<Result>(
     view: number,
     keys: readonly string[],
@@ -56,7 +62,7 @@ export class Turns {
       inClient.leave();
       inView.leave();
       this.#open.delete(turn);
-      // On Node.js 20, an enabled storage slows down every promise of the process.
+      // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
       if (this.#open.size === 0) this.#enclosing.disable();
     }
   }

@@ -1,4 +1,4 @@
-/** The surface of the client. Every name here is a promise to programs. */
+/** The public types of the client. Programs depend on every name here, so none may change. */
 import type { CallOptions } from "../client-core/budget.ts";
 import type { KvError } from "../client-core/errors.ts";
 
@@ -9,9 +9,9 @@ export interface ConnectOptions {
   readonly tls?: { readonly ca?: Bytes; readonly cert?: Bytes; readonly key?: Bytes } | undefined;
   readonly user?: string | undefined;
   readonly password?: string | undefined;
-  /** The default of all calls, and the limit of connecting. Default: 10,000. */
+  /** The timeout of `connect`, and the default timeout of all calls. Default: 10,000. */
   readonly timeoutMs?: number | undefined;
-  /** Aborts only the connecting. */
+  /** Aborts `connect`, but no later calls. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -25,7 +25,7 @@ export type Keys =
 export type { CallOptions };
 
 export interface ReadOptions extends CallOptions {
-  /** Reads the past. Default: the present. */
+  /** The revision to read at. Default: the current one. */
   readonly revision?: number | undefined;
 }
 
@@ -35,7 +35,7 @@ export interface WriteOptions extends CallOptions {
 }
 
 export interface PutOptions extends WriteOptions {
-  /** Deletes the key after so many seconds. */
+  /** Deletes the key after this many seconds. */
   readonly ttl?: number | undefined;
   /** Deletes the key when this lease ends. */
   readonly lease?: Lease | bigint | undefined;
@@ -81,12 +81,12 @@ export interface LockOptions extends LeaseOptions {
 }
 
 export interface CloseOptions {
-  /** How long to wait for the work of `withLock` and for writes in flight. Default: 5,000. */
+  /** How long to wait for `withLock` callbacks and in-flight writes. Default: 5,000. */
   readonly timeoutMs?: number | undefined;
 }
 
 export interface Named {
-  /** Bytes that are not UTF-8 are replaced here. `keyBytes` is exact. */
+  /** The key as text, with U+FFFD for bytes that are not UTF-8. `keyBytes` is exact. */
   readonly key: string;
   readonly keyBytes: Uint8Array;
 }
@@ -97,7 +97,7 @@ export interface Entry<Value> extends Named {
   readonly modRevision: number;
   /** How often the key was put since it was created. */
   readonly version: number;
-  /** JSON.stringify of the entry writes it as a decimal string. */
+  /** The id of the key's lease. JSON.stringify of the entry writes it as a decimal string. */
   readonly lease: bigint | undefined;
 }
 
@@ -109,11 +109,14 @@ export type Change<Value> = { readonly revision: number } & (
 export type WatchEvent<Value> = Change<Value> & {
   /** Whether the watch yields no more events of this revision. Not enumerable: JSON and copies of the event lack it. */
   readonly isLastOfRevision: boolean;
-  /** Only with the option `previous`. undefined if the key did not exist, or if its value was not valid. */
+  /**
+   * The entry before this event, if the option `previous` is set. undefined if the key did not exist, or its value was
+   * invalid.
+   */
   readonly previous?: Entry<Value> | undefined;
 };
 
-/** A field is undefined if it was not recorded, or if the caller may not read it. */
+/** A change with its time and author. A field is undefined if it was not recorded, or if the caller may not read it. */
 export type PastChange<Value> = Change<Value> & {
   readonly time: Date | undefined;
   readonly user: string | undefined;
@@ -121,18 +124,18 @@ export type PastChange<Value> = Change<Value> & {
 };
 
 export interface Listing<Value> extends AsyncIterable<Entry<Value>> {
-  /** Resolves to the revision of all entries. A watch continues from the next one. */
+  /** Resolves to the revision at which the entries are read. To follow later changes, watch from that revision plus one. */
   revision(): Promise<number>;
 }
 
 export interface KeyListing extends AsyncIterable<string> {
-  /** Resolves to the revision of all keys. */
+  /** Resolves to the revision at which the keys are read. */
   revision(): Promise<number>;
 }
 
 /** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
 export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
-  /** Falls only when the mirror starts over, after the cluster was restored or replaced. */
+  /** The store's revision that the entries reflect. It decreases only after the cluster was restored or replaced. */
   readonly revision: number;
   /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
   readonly isInTouch: boolean;
@@ -146,10 +149,13 @@ export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposab
   close(): Promise<void>;
 }
 
-/** One item for each key. */
+/** A tuple with one `Item` for each key of `KeyList`. */
 type Each<KeyList, Item> = { -readonly [At in keyof KeyList]: Item };
 
-/** All fields that are given must hold. The numbers of a missing key are 0, and no condition on its value holds. */
+/**
+ * A comparison in a transaction. All given fields must hold. A missing key has version and revisions 0, and fails every
+ * comparison of `value`.
+ */
 export interface Condition<Value> {
   readonly key: Bytes;
   /** How the key's field compares with the given one. Default: "=". */
@@ -167,7 +173,7 @@ export type Operation<Value> =
 
 export interface Transaction<Value> {
   readonly compare?: readonly Condition<Value>[];
-  /** Runs if all conditions hold. */
+  /** The operations to run if all conditions hold. */
   readonly success?: readonly Operation<Value>[];
   readonly failure?: readonly Operation<Value>[];
 }
@@ -175,7 +181,10 @@ export interface Transaction<Value> {
 export interface TransactionResult<Value> {
   readonly succeeded: boolean;
   readonly revision: number;
-  /** One for each operation that ran: the entry that a get has found, or else undefined. Throws "invalidValue" when it is read. */
+  /**
+   * One result per operation that ran: the entry that a get found, or else undefined. Reading this throws if a value is
+   * invalid.
+   */
   readonly results: readonly (Entry<Value> | undefined)[];
 }
 
@@ -208,7 +217,7 @@ export interface Store<Value, Input = Value> {
   transaction(transaction: Transaction<Input>, options?: WriteOptions): Promise<TransactionResult<Value>>;
   /** Yields the entries in the order of their keys, all at one revision. */
   list(options: ListOptions & InvalidOptions): Listing<Value>;
-  /** As `list`, without reading the values. */
+  /** Yields the keys in order, all at one revision, without reading the values. */
   keys(options: ListOptions): KeyListing;
   count(options: { readonly prefix: Bytes } & ReadOptions): Promise<number>;
   /** Resolves to a local copy of the keys, which follows the store until it is closed. */
@@ -219,12 +228,12 @@ export interface Store<Value, Input = Value> {
   history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
 }
 
-/** Renews itself until it is revoked. */
+/** A lease that the client renews until it is revoked. */
 export interface Lease extends AsyncDisposable {
   readonly id: bigint;
   /** Aborted while at least a third of the lease's time is left, if it cannot be renewed. Also aborted when it is revoked. */
   readonly signal: AbortSignal;
-  /** Deletes its keys. If the cluster cannot be reached, they go when the lease expires. */
+  /** Revokes the lease, which deletes its keys. If the cluster is unreachable, the keys are deleted when the lease expires. */
   revoke(options?: CallOptions): Promise<void>;
 }
 
@@ -234,13 +243,13 @@ export interface Registration extends AsyncDisposable {
   readonly isRegistered: boolean;
   /** Aborted when the registration has ended for good: it was closed, or has an `error`. */
   readonly signal: AbortSignal;
-  /** The error that has ended it, such as "permissionDenied". */
+  /** The error that has ended the registration, such as "permissionDenied". */
   readonly error: KvError | undefined;
   /** Removes the key, unless another client has replaced it. Never rejects: a key that cannot be removed expires. */
   close(): Promise<void>;
 }
 
-/** Names one turn at a lock. It can be sent to another process as JSON. */
+/** Identifies one acquisition of a lock, for writes that must happen under it. It can be sent to another process as JSON. */
 export interface Guard {
   readonly key: string;
   readonly fencingToken: number;
@@ -249,10 +258,10 @@ export interface Guard {
 export interface Lock extends AsyncDisposable {
   /** Aborted before the lock can expire, when it is released or taken away, and when the client begins to close. */
   readonly signal: AbortSignal;
-  /** Higher for each later holder. */
+  /** A number that is higher for each later holder of the lock. */
   readonly fencingToken: number;
   readonly guard: Guard;
-  /** Never rejects: a lock that cannot be released expires. */
+  /** Releases the lock. Never rejects: a lock that cannot be released expires. */
   release(): Promise<void>;
 }
 
@@ -286,23 +295,23 @@ export interface Client extends Store<string, Bytes>, AsyncDisposable {
   lease(options?: LeaseOptions): Promise<Lease>;
   /** Puts a key under a lease, and again after the lease is lost. `timeoutMs` and `signal` limit only the first put. */
   register(key: Bytes, value: Bytes, options?: LeaseOptions): Promise<Registration>;
-  /** Waits for its turn, without a limit unless `timeoutMs` is given. */
+  /** Waits for the lock, indefinitely unless `timeoutMs` is given. */
   lock(name: string, options?: LeaseOptions): Promise<Lock>;
-  /** Resolves to undefined if the lock is held. */
+  /** Takes the lock without waiting. Resolves to undefined if it is already held. */
   tryLock(name: string, options?: LockOptions): Promise<Lock | undefined>;
-  /** Holds a lock while `work` runs. Rejects with "lockLost" if it was at risk before `work` ended. */
+  /** Holds a lock while `work` runs. Rejects with "lockLost" if the lock may have been lost before `work` ended. */
   withLock<Result>(
     name: string,
     work: (lock: Lock) => Result | Promise<Result>,
     options?: LockOptions,
   ): Promise<Result>;
-  /** As `lock`, with a value by which others find the leader. */
+  /** Waits to become the leader of the election `name`. `leader` and `observe` then report `value`. */
   campaign(name: string, value: string, options?: LeaseOptions): Promise<Lock>;
   leader(name: string, options?: CallOptions): Promise<Leader | undefined>;
-  /** Yields the present leader, and then each time that it differs. */
+  /** Yields the current leader, and then every change of the leader. */
   observe(name: string, options?: CallOptions): AsyncIterableIterator<Leader | undefined>;
   /** Aborts the signals of locks, waits for the work of `withLock`, and then releases locks and leases. Ends watches and calls. */
   close(options: CloseOptions | undefined): Promise<void>;
-  /** Can be a listener, as in `process.once("SIGTERM", kv.close)`. */
+  /** Closes the client with the default timeout. It can be used as a listener, as in `process.once("SIGTERM", kv.close)`. */
   close(): Promise<void>;
 }

@@ -13,7 +13,10 @@ import type { Bytes, Guard, Store, WriteOptions } from "./types.ts";
 import { entryOf, type Codec } from "./values.ts";
 
 const CONFLICTS: Backoff = { firstMs: 2, maxMs: 50 };
-/** Of the old and the new values of an update. Larger ones might not fit into one request. */
+/**
+ * An update also compares the old values only if old and new values total at most this size. More might not fit into
+ * one request.
+ */
 const MAX_COMPARED_BYTES = 256 * 1024;
 /** By default a transaction has at most 128 conditions. A guard takes one, and a key whose value is compared takes two. */
 const MAX_COMPARED_KEYS = 63;
@@ -86,7 +89,7 @@ async function update<Value, Input>(
     const response = await transact(connection, replacement(keys, old, encoded), guard, budget);
     if (response.succeeded) return { revision: revisionOf(response), values };
     await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
-    // An attempt that the deadline cuts short would have an unknown outcome.
+    // The update gives up early, because an attempt that the deadline cuts short would have an unknown outcome.
     if (leftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
       throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
@@ -117,7 +120,7 @@ function replacement(
     mod_revision: old[at]?.mod_revision ?? 0,
   }));
   const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
-  // A restored cluster can have another value at the same revision.
+  // The values are compared too, because a restored cluster can have another value at the same revision.
   if (bytes <= MAX_COMPARED_BYTES && keys.length <= MAX_COMPARED_KEYS)
     for (const kv of old)
       if (kv !== undefined) compare.push({ key: kv.key, target: "VALUE", value: kv.value });

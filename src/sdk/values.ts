@@ -15,7 +15,7 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const BYTES: Codec<Uint8Array, Bytes> = {
   encode: (value) => bytesOf(value, "a value"),
-  // A view would keep the whole response in memory.
+  // The bytes are copied, because a view would keep the whole response in memory.
   decode: (bytes) => new Uint8Array(bytes),
 };
 
@@ -59,14 +59,14 @@ function refuseLoss(this: Readonly<Record<string, unknown>>, key: string, value:
   return value;
 }
 
-/** An update would write a rounded integer back, such as an id of 64 bits from a program in another language. */
+/** Throws if JSON.parse would round an integer, such as a 64-bit id. An update would otherwise write the rounded number back. */
 function requireExactIntegers(json: string): void {
   for (const [token] of json.matchAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g))
     if (/^\d+$/.test(token) && String(Number(token)) !== token)
       throw new Error(`a number cannot hold the integer ${token}`);
 }
 
-/** Returns a string that no other key has. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
+/** Converts a key to a unique string. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
 export function nameOf(key: Buffer): string {
   if (isUtf8(key)) return key.toString();
   return Array.from(key, (byte) => String.fromCharCode(byte < 0x80 ? byte : 0xdc00 + byte)).join("");
@@ -78,7 +78,7 @@ export function invalidValue(kv: KeyValue, cause: unknown): KvError {
   return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
 }
 
-/** Rejects with KvError "invalidValue". */
+/** Decodes a key-value pair. Rejects with KvError "invalidValue". */
 export async function entryOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
   try {
     return serializable({
@@ -95,7 +95,7 @@ export async function entryOf<Value>(kv: KeyValue, codec: Codec<Value, never>): 
   }
 }
 
-/** A deletion has the version 0. */
+/** Decodes the key-value pair of an event, in which version 0 means a deletion. */
 export async function changeOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n) return serializable({ type: "put" as const, revision, ...(await entryOf(kv, codec)) });
@@ -115,7 +115,10 @@ export function unlessInvalid<Item>(
   });
 }
 
-/** JSON.stringify throws on a bigint. The method is not enumerable, so that structuredClone and comparisons ignore it. */
+/**
+ * Adds `toJSON`, because JSON.stringify throws on the bigint `lease`. It is not enumerable, so clones and comparisons
+ * ignore it.
+ */
 function serializable<Item extends Entry<unknown>>(entry: Item): Item {
   return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });
 }

@@ -1,7 +1,10 @@
 /**
- * A watch without gaps or repeats. It knows the first revision of which it has no changes, and continues there with a new stream. That
- * revision moves only with whole revisions, and with notices of progress. It never comes from the answer to a new stream, which may have yet
- * to catch up.
+ * A watch without gaps or repeats. It tracks the next revision that it needs, and resumes there when a stream breaks.
+ * Only complete revisions and progress notifications advance that revision. The "created" response of a stream does
+ * not, because the stream may still have to catch up.
+ *
+ * Example: a stream delivers revision 10 and the first fragment of 11, and breaks. The fragment is dropped, and the
+ * next stream resumes at 11, even if the store is at 20 by then.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { WatchResponse } from "../../proto/etcd/rpc.ts";
@@ -17,13 +20,16 @@ import { reportsProgress } from "./reading/progress.ts";
 import { RPCS, revisionOf } from "../client-core/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
-/** Above this, the stream is closed until the consumer has caught up. Flow control would hold up the other calls of the connection. */
+/**
+ * With more bytes queued, the stream is closed until the consumer catches up. Flow control would stall the connection's
+ * other calls.
+ */
 const MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 const BYTES_PER_CHANGE = 400;
-/** An idle watch must learn of later revisions, or it could not continue after a compaction. */
+/** The interval of progress requests. Without them, an idle watch would fall behind a compaction, and could not resume. */
 const PROGRESS_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
-/** etcd reports these as the reason for refusing a watch. */
+/** The cancel reasons of a watch that a new login can cure. */
 const NEEDS_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
 
 export interface RawEvent {
@@ -52,16 +58,16 @@ export class Watch implements AsyncIterable<KeyValue> {
   readonly #range: Range;
   readonly #options: WatchOptions;
   readonly #started: Promise<void>;
-  /** 0: not known yet. */
+  /** The first revision that the watch has not received; 0 until the start revision is known. */
   #next: number;
-  /** The store has had this revision. */
+  /** The highest revision seen. If the store later reports a lower one, it was restored. */
   #reached: number;
   #clusterId: bigint | undefined;
   #queue: WholeRevision[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
-  /** Without `fromRevision`, it begins now, and not when it is first read. */
+  /** Without `fromRevision`, the watch starts at its construction, not at its first iteration. */
   constructor(connection: Connection, range: Range, options: WatchOptions) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
     this.#reached = options.after ?? 0;
@@ -112,7 +118,10 @@ export class Watch implements AsyncIterable<KeyValue> {
     }
   }
 
-  /** A linearizable read also finds a member with a leader, renews the login, and shows whether a restore has taken the store back. */
+  /**
+   * Reads the store's revision, and throws if a restore has lowered it. The read also finds a member with a leader, and
+   * renews the login.
+   */
   async #findRevision(serializable = false): Promise<void> {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(
@@ -132,7 +141,7 @@ export class Watch implements AsyncIterable<KeyValue> {
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
     const askForProgress = (): void => void stream.write({ progress_request: {} });
     this.#stream = { endpoint, askForProgress };
-    // Before 3.5.13, etcd answers this ahead of changes that it has yet to send.
+    // Only RaftKV is asked periodically: before 3.5.13, etcd reports progress ahead of changes that it has yet to send.
     const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_MS) : undefined;
     const finish = (error: KvError | null = null): void => {
       if (state.end !== undefined) return;
@@ -160,7 +169,8 @@ export class Watch implements AsyncIterable<KeyValue> {
       finish(remedy === null ? error : null);
     });
     stream.on("end", finish);
-    // Before 3.5.18, etcd silently omits the deletions of exactly the compacted revision. One revision earlier, it reports the compaction.
+    // With etcd, the stream starts one revision early. Before 3.5.18, a watch from exactly the compacted revision
+    // silently misses that revision's deletions, while an earlier start reports the compaction.
     const isExact = endpoint.isRaftKv || this.#next === this.#options.fromRevision;
     const start = isExact ? this.#next : this.#next - 1;
     stream.write({
@@ -186,7 +196,10 @@ export class Watch implements AsyncIterable<KeyValue> {
     }
   }
 
-  /** `unfinished` has the changes of a revision that the next fragment may continue. */
+  /**
+   * Queues the complete revisions of a response. `unfinished` holds the events of a revision that the next fragment may
+   * continue.
+   */
   #take(response: WatchResponse, unfinished: RawEvent[]): void {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0) return this.#advance(revisionOf(response), []);
@@ -223,7 +236,7 @@ export function falseIfPassing(error: unknown): false {
   throw error;
 }
 
-/** Returns null if a new login may help. */
+/** Returns the error for a watch that the server has cancelled; null if a new login may help. */
 function cancellation(
   { compact_revision: compacted, cancel_reason: reason }: WatchResponse,
   wasAccepted: boolean,
@@ -234,7 +247,8 @@ function cancellation(
     });
   const name = errorNameOf(reason);
   const isDenied = name === "denied";
-  // RaftKV also denies a running watch whose token has ended. The next stream shows whether the right is gone.
+  // RaftKV also denies a running watch whose token has expired. The next stream shows whether the permission was really
+  // revoked.
   if (NEEDS_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }

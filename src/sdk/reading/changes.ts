@@ -1,4 +1,4 @@
-/** Changes with decoded values: those of a watch, and those of the past. */
+/** Implements `watch` and `history`, which yield changes with decoded values. */
 import { defined } from "../../base/assert.ts";
 import { integerOf, rangeOf, requireOptions, requireType } from "../arguments.ts";
 import type { Connection } from "../../client-core/connection.ts";
@@ -42,7 +42,8 @@ async function* eventsOf<Value>(
   const decode = (event: RawEvent): Promise<Change<Value>> =>
     options.previous === true ? withPrevious(event, codec) : changeOf(event.kv, codec);
   for await (const { events } of source.revisions()) {
-    // Which event is the last one is known only when those behind it are decoded, because they may be skipped.
+    // The whole revision is decoded first. Invalid values may be skipped, so only then is it known which event is the
+    // last.
     const changes: Change<Value>[] = [];
     let failure: { readonly error: unknown } | undefined;
     try {
@@ -70,7 +71,7 @@ async function withPrevious<Value>(
   // The server omits a previous value that is compacted, which would look like a new key.
   if (!old && kv.version !== 1n)
     throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
-  // The event that corrects an invalid value must get through.
+  // An invalid previous value is ignored, so that the event which corrects it is still delivered.
   const previous = old ? await entryOf(old, codec).catch(() => undefined) : undefined;
   return Object.assign(await changeOf(kv, codec), { previous });
 }
@@ -102,7 +103,7 @@ async function* pastChanges<Value>(
   let cursor = "";
   do {
     const page = await connection.read(RPCS.changes, { ...request, cursor }, connection.budgetOf(options));
-    // A page does not name its cluster, which a frontend may have replaced.
+    // A page has no cluster id, so this extra call detects whether the frontend has replaced its cluster.
     await connection.read(RPCS.members, {}, connection.budgetOf(options));
     if (page.partial) throw new KvError("permissionDenied", "the user may read only a part of these keys");
     for (const { key, current, stamp } of page.changes) {

@@ -19,7 +19,7 @@ import { entryOf, nameOf, unlessInvalid, type Codec } from "../values.ts";
 import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";
 
 const OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
-/** As the end of a range, this stands for no end. */
+/** In etcd's API, a `range_end` of one zero byte means no upper bound. */
 const OPEN_END = Buffer.from([0]);
 
 export function listEntries<Value>(
@@ -57,7 +57,7 @@ function firstRequest(options: ListOptions): PageRequest {
   const all = rangeOf(options);
   const range = start === undefined ? all : rangeFrom(all, bytesOf(start, "start"), reverse);
   return {
-    // An empty list still has a revision.
+    // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
     limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
     revision: integerOf(options.revision, "revision"),
@@ -73,7 +73,10 @@ function rangeFrom(range: Range, start: Buffer, isReverse: boolean): Range | nul
   return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
 }
 
-/** `itemOf` resolves to undefined for a key that is skipped, and does not count towards the limit. */
+/**
+ * Returns a list that is read page by page. If `itemOf` resolves to undefined, the key is skipped and does not count
+ * towards the limit.
+ */
 function listing<Item>(
   connection: Connection,
   request: PageRequest,
@@ -94,7 +97,7 @@ function listing<Item>(
         .then((page) => (first = page))
         .finally(() => (reading = undefined));
       await within(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
-        // Another iterator may have begun the read, and ended.
+        // The shared read may have been aborted by another iterator. The loop then starts it again.
         if (!hasCode(error, "aborted")) throw error;
       });
     }

@@ -1,7 +1,10 @@
 /**
- * A local map that is always the store's state at one revision. One loop lists the keys and follows a watch. Another one proves that the map is
- * current, because a quiet watch looks like a dead one: it reads the store's revision linearizably, and waits until the map has reached it.
- * Both loops belong to a session. A restore ends the session, and the next one begins with a new list.
+ * A local map that always equals the store's state at one revision. One loop lists the keys and follows a watch. A
+ * second loop checks that the map is current, because an idle watch looks like a dead one. Both loops belong to a
+ * session. A restore of the cluster ends the session, and the next session lists the keys again.
+ *
+ * Example: the map is at revision 40, and a linearizable read begun at 12:00:00 returns revision 45. Once the watch
+ * reaches 45, the map has every write acknowledged before 12:00:00, so `isInTouch` holds until 12:00:05.
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
@@ -26,17 +29,17 @@ import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
 import { Replica } from "./replica.ts";
 
 const CHECK_MS = 1000;
-/** Long enough for a check and a change of the leader. */
+/** How long `isInTouch` stays true after a successful check. It covers the next check and a leader election. */
 const TOUCH_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 const START_OVER_MS = 100;
 const ASKING: Backoff = { firstMs: 4, maxMs: 250 };
-/** So many lists in a row may lose their revision to a compaction before `open` gives up. */
+/** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_FIRST_LISTS = 10;
 /** A scan makes the server read all keys. The pause after it is this many times as long as the scan. */
 const SCAN_PAUSE_FACTOR = 10;
 
-/** The monotonic clock stands still while the machine is suspended, and the wall clock can be set back. */
+/** A time on both clocks. Neither suffices: the monotonic clock stops during a suspend, and the wall clock can be set back. */
 interface Moment {
   readonly monotonicMs: number;
   readonly wallMs: number;
@@ -44,10 +47,10 @@ interface Moment {
 
 const NEVER: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
 
-/** A list, and the changes that have followed it. */
+/** The entries from one listing of the keys, updated by the watch that follows it. */
 interface Source<Value> {
   readonly replica: Replica<Value>;
-  /** The last revision that is staged whole. */
+  /** The last revision whose changes are all staged in `replica`. */
   revision: number;
 }
 
@@ -61,18 +64,18 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #session: AbortController;
   readonly #timeoutMs: number | undefined;
   readonly #listeners = new Set<() => unknown>();
-  /** Of pending calls of `reach`. */
+  /** Callbacks that wake the pending calls of `reach`. */
   readonly #waiters = new Set<() => void>();
   #replica: Replica<Value>;
   #revision = 0;
-  /** As `#revision`, but 0 while the map is that of an earlier session. */
+  /** The revision reached in this session. It equals `#revision`, but is 0 after a restore until the keys are loaded again. */
   #reached = 0;
   #error: KvError | undefined;
   #watch: Watch | null = null;
   /** The map has every write that was acknowledged before this moment. */
   #confirmed = NEVER;
   #expiry: ReturnType<typeof setTimeout> | undefined;
-  /** What the listeners last saw. */
+  /** The status that the listeners were last notified of. */
   #announced: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
   #isAsking = false;
   #nextScanMs = 0;
@@ -278,9 +281,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
     }
   }
 
-  /** Shows readers what is staged. Without `onInvalid`, they keep the last revision at which all values were valid. */
+  /** Makes the staged changes visible. Without `onInvalid`, readers stay at the last revision at which all values were valid. */
   #publish({ replica, revision }: Source<Value>): void {
-    // After a scan, the watch can still deliver keys that came and went before the map's revision.
+    // `#scan` can move the map ahead of the watch, which may then still deliver keys that were created and deleted in
+    // between.
     if (this.#session.signal.aborted || revision < this.#reached) return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
     if (this.#error !== undefined) return this.#announce();
@@ -354,7 +358,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#waiters.delete(waiter);
   }
 
-  /** Writes outside the prefix raise the revision without an event. `isOverdue`: requests for progress get no answer, as behind etcd's proxy. */
+  /**
+   * Requests a progress notification, because writes outside the prefix raise the revision without an event.
+   * `isOverdue` means that earlier requests got no answer, as behind etcd's proxy. The keys are then scanned instead.
+   */
   async #askForProgress(isOverdue: boolean): Promise<void> {
     if (this.#isAsking || this.#watch === null || this.#error !== undefined) return;
     const session = this.#session;
@@ -370,14 +377,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#isAsking = false;
   }
 
-  /** Moves to the store's revision if no key is newer than the map, and none is missing. */
+  /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
   async #scan(): Promise<void> {
     const before = this.#reached;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
-    // The time may include an outage.
+    // The pause is capped, because the scan's duration may include an outage.
     this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
     if (!isUnchanged || this.#reached !== before || this.#error !== undefined || this.#watch === null) return;
@@ -393,7 +400,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#stop.abort();
   }
 
-  /** A program that never reads `error` must not go on with old values unnoticed. */
+  /** Sets `error`, and emits a warning, so that stale values are noticed even if the program never reads `error`. */
   #setError(error: KvError | undefined): void {
     const isNew = error?.code !== this.#error?.code || error?.key !== this.#error?.key;
     if (error !== undefined && isNew && this.#revision > 0)
@@ -406,7 +413,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     const { isInTouch, error } = this;
     if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error) return;
     this.#announced = { isInTouch, error };
-    // A listener may add and remove listeners.
+    // The set is copied, because a listener may add and remove listeners.
     for (const listener of Array.from(this.#listeners))
       if (this.#listeners.has(listener)) void callSafely(listener);
   }
@@ -420,7 +427,7 @@ function ageMs({ monotonicMs, wallMs }: Moment): number {
   return Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
 }
 
-/** Calls the program's code at once. Its failure must stop neither the mirror nor other listeners. */
+/** Runs a user callback, and turns its failure into a warning, so that it stops neither the mirror nor other listeners. */
 async function callSafely(callback: () => unknown): Promise<void> {
   try {
     await callback();

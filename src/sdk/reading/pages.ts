@@ -13,13 +13,13 @@ export const FIRST_PAGE_KEYS = 32;
 const MAX_PAGE_KEYS = 2048;
 const MAX_GROWTH = 4;
 const MAX_PAGE_BYTES = 2 * 1024 * 1024;
-/** The time of a smaller page is latency, which fewer keys would not shorten. */
+/** Pages do not shrink below this size, because the round trip then dominates their duration. */
 const MIN_PAGE_BYTES = 64 * 1024;
 const SHARE_OF_TIMEOUT = 1 / 4;
 
 export interface PageRequest extends Range {
   readonly limit: number;
-  /** 0: the present. */
+  /** The revision to read; 0 for the current one. */
   readonly revision: number;
   readonly sort_order?: "DESCEND" | undefined;
   readonly keys_only?: boolean;
@@ -29,7 +29,7 @@ export interface PageRequest extends Range {
 export interface Page {
   readonly kvs: readonly KeyValue[];
   readonly revision: number;
-  /** null: this page is the last one. */
+  /** The request for the next page; null if this page is the last. */
   readonly next: PageRequest | null;
 }
 
@@ -58,7 +58,7 @@ export async function readPage(
   return { kvs, revision, next: { ...request, ...rest, revision, limit } };
 }
 
-/** `timeFactor`: how many times as long as the last page the next one may take. */
+/** Returns the key limit of the next page, which may take `timeFactor` times as long as the page `kvs`. */
 function nextLimit(kvs: readonly KeyValue[], timeFactor: number): number {
   const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
   const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));

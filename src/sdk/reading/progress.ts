@@ -13,7 +13,7 @@ export function hasOrderedProgress(version: string): boolean {
   return major > 3 || (major === 3 && (minor > 5 || (minor === 5 && patch >= 13)));
 }
 
-/** Resolves to false in doubt. */
+/** Resolves to whether the endpoint's answers to progress requests can be trusted; false if its version is unknown. */
 export async function reportsProgress(
   connection: Connection,
   endpoint: Endpoint,
@@ -23,7 +23,7 @@ export async function reportsProgress(
   if (!known.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(
       ({ version }) => hasOrderedProgress(version),
-      // Only releases after 3.5.13 need a right for this call.
+      // A denial implies a new enough etcd: only releases after 3.5.13 require a permission for Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
     if (verdict !== undefined && connection.endpoint === endpoint) known.set(endpoint, verdict);

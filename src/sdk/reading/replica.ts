@@ -1,9 +1,9 @@
-/** The entries of a mirror. Changes are decoded aside, which may take turns of the event loop, and published in one synchronous step. */
+/** The entries of a mirror. Changes are decoded asynchronously into a staging map, and then published in one synchronous step. */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import type { KvError } from "../../client-core/errors.ts";
 import { invalidValue, nameOf, type Codec } from "../values.ts";
 
-/** A schema can turn a value into undefined. */
+/** Marks a staged deletion. undefined cannot do that, because a schema may decode a value to undefined. */
 const ABSENT = Symbol("absent");
 
 export class Replica<Value> {

@@ -9,15 +9,18 @@ const WAIT_MS = 60_000;
 const POLL_MS = 20;
 
 export interface ClusterOptions {
-  /** From 1 to 9. Default: 1. */
+  /** The number of members, from 1 to 9. Default: 1. */
   readonly members?: number | undefined;
   /** Further flags of `raftkv etcd`, for every member. */
   readonly flags?: readonly string[] | undefined;
-  /** Default: $RAFTKV_EXECUTABLE, or else the command of this package, which compiles itself on its first run. */
+  /**
+   * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's command, which compiles on
+   * its first run.
+   */
   readonly executable?: string | undefined;
 }
 
-/** A member is named by its index in `endpoints`. */
+/** A running test cluster. Its methods identify a member by its index in `endpoints`. */
 export interface TestCluster extends AsyncDisposable {
   /** "127.0.0.1:PORT" of each member. A restart does not change it. */
   readonly endpoints: readonly string[];
@@ -89,7 +92,8 @@ class Cluster implements TestCluster {
   }
 
   async start(count: number): Promise<void> {
-    // The first run compiles. That has no deadline, and SIGTERM lets it remove its files. The members repeat any error.
+    // The package's command compiles on its first run, so it runs once without a deadline. SIGTERM lets it clean up. A
+    // failure is ignored here, because starting the members reports it again.
     if (this.#executable === packageCommand())
       await this.#sandbox.run("compile", [this.#executable, "version"], "TERM").ended();
     for (let index = 0; index < count; index += 1) this.#members.push(await newMember(this.#sandbox, index));
@@ -131,7 +135,7 @@ class Cluster implements TestCluster {
   async restart(index: number): Promise<void> {
     await this.kill(index);
     const member = this.#member(index);
-    // A concurrent restart may have started it.
+    // A concurrent restart may have started the member already.
     if (member.child?.end !== null) this.#launch(member);
     await this.#until(`${member.name} is not ready`, [member], () =>
       this.#hasMajority() ? isReady(member) : responds(member),
@@ -192,7 +196,10 @@ function isRunning({ child, isPaused }: Member): boolean {
   return child?.end === null && !isPaused;
 }
 
-/** A deposed leader that was paused learns of its successor during the read of `isReady`. */
+/**
+ * Resolves to whether the member leads. It asks twice, because a deposed leader that was paused finds out only during
+ * `isReady`.
+ */
 async function leads(member: Member): Promise<boolean> {
   return isRunning(member) && (await claimsToLead(member)) && (await isReady(member)) && claimsToLead(member);
 }

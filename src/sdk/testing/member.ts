@@ -12,7 +12,7 @@ export interface Member {
   readonly peerUrl: string;
   /** Probes use this port, so they need neither a certificate nor a user. */
   readonly metricsPort: number;
-  /** Its latest process; null before the first start. */
+  /** The member's latest process; null before the first start. */
   child: Child | null;
   isPaused: boolean;
 }
@@ -53,7 +53,10 @@ export async function responds(member: Member): Promise<boolean> {
   return (await get(member, "/livez")) !== null;
 }
 
-/** A linearizable read succeeds only after the current leader has committed an entry with a majority. */
+/**
+ * Resolves to whether the member serves a linearizable read, which shows that the leader has committed an entry with a
+ * majority.
+ */
 export async function isReady(member: Member): Promise<boolean> {
   return (await get(member, "/readyz")) !== null;
 }
@@ -62,7 +65,10 @@ export async function claimsToLead(member: Member): Promise<boolean> {
   return /^etcd_server_is_leader 1$/m.test((await get(member, "/metrics")) ?? "");
 }
 
-/** Returns the response, or null unless its status is 200. A plain socket is beyond the reach of HTTP_PROXY and of HTTP mocks. */
+/**
+ * Resolves to the HTTP response, or to null unless its status is 200. It uses a raw socket to bypass HTTP_PROXY and
+ * HTTP mocks.
+ */
 function get({ metricsPort }: Member, path: string): Promise<string | null> {
   return new Promise((resolve) => {
     let response = "";

@@ -6,7 +6,7 @@ import { createServer } from "node:net";
 
 export const HOST = "127.0.0.1";
 
-/** Below the ports that Linux and macOS give to outgoing connections, and to servers that ask for port 0. */
+/** The port range lies below the ephemeral ports of Linux and macOS, so the system never hands out these ports by itself. */
 const LOWEST = 12_000;
 const HIGHEST = 31_000;
 const ATTEMPTS = 200;

@@ -8,8 +8,9 @@ import { join, resolve } from "node:path";
 import { reservePort, type ReservedPort } from "./ports.ts";
 
 /**
- * Each line of its input lists the running process groups, as SIGNAL:ID. The input ends when this process ends, for any reason.
- * The removal is repeated, because a dying process can still create a file.
+ * A script that kills the children and removes the directory when its stdin closes, which happens however this process
+ * ends. Each input line lists the running process groups, as SIGNAL:ID. The removal is retried, because a dying process
+ * can still create a file.
  */
 const WATCHDOG = `
 trap '' INT TERM HUP
@@ -22,14 +23,14 @@ rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 /** Delays a program until the watchdog knows of it. */
 const GATE = 'read -r line && exec "$@"';
 
-/** These would configure a member. */
+/** Environment variables that children do not inherit, because they would change a member's configuration. */
 const IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 const QUOTED_LINES = 20;
 
 /** A shell script in a process group of its own. It does not keep this process alive. */
 export class Child {
   readonly process: ChildProcess;
-  /** How it ended; null while it runs. */
+  /** The exit code, signal or spawn error of the process, as text; null while it runs. */
   end: string | null = null;
   readonly #ended: Promise<void>;
 
@@ -72,7 +73,7 @@ export class Child {
 export class Sandbox {
   readonly directory: string = resolve(tmpdir(), `raftkv-testing-${randomUUID()}`);
   readonly #watchdog = new Child(WATCHDOG, [this.directory], "ignore");
-  /** With the signal that ends each. */
+  /** The running children, each with the signal that stops it. */
   readonly #running = new Map<Child, "KILL" | "TERM">();
   readonly #ports: ReservedPort[] = [];
 
@@ -82,7 +83,7 @@ export class Sandbox {
     return reserved.port;
   }
 
-  /** Starts a program. Its output replaces the log with this name. */
+  /** Starts a program. Its output overwrites the file `name`.log. */
   run(name: string, command: readonly string[], signal: "KILL" | "TERM"): Child {
     mkdirSync(this.directory, { recursive: true, mode: 0o700 });
     const log = openSync(join(this.directory, `${name}.log`), "w");
@@ -91,7 +92,7 @@ export class Sandbox {
       if (child.process.pid === undefined) return child;
       this.#running.set(child, signal);
       this.#tellWatchdog(() => child.process.stdin?.end("\n"));
-      // The system reuses the id of a process that has ended.
+      // The watchdog must forget a process that has exited, because the system reuses its pid.
       child.process.on("exit", () => {
         this.#running.delete(child);
         this.#tellWatchdog();
