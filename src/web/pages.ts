@@ -22,7 +22,7 @@ let files: Promise<ReadonlyMap<string, Blob>> | null = null;
 export async function pageResponse(path: string): Promise<Response | null> {
   const file = (await (files ??= filesByPath())).get(path);
   if (file === undefined) return null;
-  // All other files have a hash of their content in their names.
+  // Scripts and styles can be cached forever, because their names contain a hash of their content.
   const caching = PAGES.has(path) ? "no-cache" : "max-age=31536000, immutable";
   return new Response(file, {
     headers: { ...SECURITY_HEADERS, "content-type": file.type, "cache-control": caching },

@@ -19,7 +19,7 @@ export function Alert({ error }: AlertProps) {
   );
 }
 
-/** Shows the failure of a read that the page repeats by itself. In an outage all of them fail, and would bury the cause. */
+/** Shows the error of a background read, except during an outage: then all reads fail, and their errors would hide the cause. */
 export function RetryAlert({ error }: AlertProps) {
   return useContext(Outage) === null ? <Alert error={error} /> : null;
 }

@@ -6,7 +6,10 @@ import { explanationOf } from "../../net/wire/etcd-errors.ts";
 import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
 import { messageOf } from "./format.ts";
 
-/** The token of a login lasts as long as the tab. A cookie would also be sent to all other ports of the host. */
+/**
+ * The sessionStorage key of the login token. A cookie is not used, because it would also be sent to all other ports of
+ * the host.
+ */
 const TOKEN = "raftkv-token";
 
 const TIMEOUT_MS = 40_000;

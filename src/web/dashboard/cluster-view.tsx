@@ -13,7 +13,7 @@ import { memberName, byName } from "../../health/naming.ts";
 import { NO_FLAGS } from "../../health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
-  /** The last poll has failed. */
+  /** Whether the last status poll has failed, so that the view shows old data. */
   readonly isStale: boolean;
   readonly problems: readonly Problem[];
   readonly rights: Rights;
@@ -59,7 +59,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
           />
         ))}
       </div>
-      {/* Below the cards, so that a new problem moves no button under the pointer. Narrow screens show problems first. */}
+      {/* Problems stand below the cards, so that a new one moves no button under the pointer. Narrow screens show them first. */}
       <ProblemList problems={problems.map(explained)} />
       {archives.map((archive) => (
         <p key={archive.name}>

@@ -29,7 +29,7 @@ export const formatMinute = new Intl.DateTimeFormat("en", { timeStyle: "short", 
 
 const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 
-/** Leaves out the day if it is today. */
+/** Formats a date and time, without the date if it is today. */
 export function formatMoment(timeMs: number): string {
   const day = formatDay(timeMs);
   return day === formatDay(Date.now()) ? formatTime(timeMs) : `${day}, ${formatTime(timeMs)}`;

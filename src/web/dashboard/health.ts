@@ -4,7 +4,7 @@ import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { memberName } from "../../health/naming.ts";
 
-/** A class of the stylesheet. */
+/** The CSS class that colours a status. */
 export type Tone = "good" | "warning" | "bad" | "accent" | "muted";
 
 export function toneOf({ severity }: Problem): Tone {

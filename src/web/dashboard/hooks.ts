@@ -10,7 +10,7 @@ export interface Polled<T> {
   readonly refresh: () => void;
 }
 
-/** Calls `poll` again and again. A new `pauseMs` or `subject` also polls at once. */
+/** Calls `poll` repeatedly, `pauseMs` apart. A change of `pauseMs` or `subject` triggers a poll at once. */
 export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject = ""): Polled<T> {
   const [state, setState] = useState<Omit<Polled<T>, "refresh">>({ value: null, error: null });
   const [refreshes, setRefreshes] = useState(0);
@@ -36,14 +36,14 @@ export function usePolling<T>(poll: () => Promise<T>, pauseMs: number, subject =
 }
 
 interface Action {
-  /** For `aria-disabled`. A button with `disabled` would lose the keyboard focus. */
+  /** Whether the action is running. Buttons show that with `aria-disabled`, because `disabled` would drop the keyboard focus. */
   readonly isRunning: boolean;
   readonly error: string | null;
-  /** Does nothing while earlier work is running. */
+  /** Starts `work`, unless earlier work is still running. */
   readonly run: (work: () => Promise<void>) => void;
 }
 
-/** Tracks work that the user has asked for. */
+/** Tracks whether a user's action, such as a save, is running or has failed. */
 export function useAction(): Action {
   const [state, setState] = useState<Omit<Action, "run">>({ isRunning: false, error: null });
   const run = (work: () => Promise<void>): void => {

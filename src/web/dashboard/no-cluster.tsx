@@ -9,7 +9,7 @@ export function NoCluster({ status, mayManage, onChange }: ClusterProps) {
   const isStarting = isRunning || status.code !== "NO_CLUSTER";
 
   const create = async (servers: number): Promise<void> => {
-    // NewCluster would replace a cluster that was created since the last poll.
+    // The status is checked again, because NewCluster would replace a cluster that was created since the last poll.
     const { code } = await call<ClusterStatus>("raftkv/Status");
     if (code === "NO_CLUSTER") await manage("NewCluster", { arg: servers });
     onChange();

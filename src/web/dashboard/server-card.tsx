@@ -18,7 +18,7 @@ export interface ClusterProps {
 
 interface ServerProps extends ClusterProps {
   readonly member: MemberStatus;
-  /** Its last event is a clean stop. */
+  /** Whether the member's latest lifecycle event is a clean stop. */
   readonly isStopped: boolean;
 }
 

@@ -9,7 +9,7 @@ import type { Playback } from "./use-playback.ts";
 
 interface BoardProps {
   readonly playback: Playback;
-  /** The position of the player in words. */
+  /** The playback position as text, such as "1.250 s" or "3 of 12". */
   readonly position: string;
   readonly actions?: DiagramActions;
   /** The card above the logs. */
@@ -22,7 +22,7 @@ interface BoardProps {
 export function Board({ playback, position, actions, panel, children }: BoardProps) {
   const { moment, player } = playback;
   const { servers } = moment;
-  // Few frames change a server.
+  // The log table is memoised, because few animation frames change a server's state.
   const logs = useMemo(
     () => <Logs recording={player.recording} servers={servers} />,
     [servers.length, ...servers],

@@ -12,7 +12,7 @@ const TIMER_RADIUS = 33;
 const EDGE = 44;
 /** Messages keep to the right of their link, so that the two directions do not overlap. */
 const LANE = 8;
-/** A simulated run can have hundreds of messages in flight. */
+/** The most messages that are drawn. A simulated run can have hundreds in flight. */
 const MAX_MESSAGES = 120;
 
 export interface DiagramActions {
@@ -23,7 +23,7 @@ export interface DiagramActions {
 
 interface DiagramProps {
   readonly moment: Moment;
-  /** The number of servers, with those that join later. */
+  /** The number of positions on the circle: one per server, including servers that join later. */
   readonly places: number;
   readonly actions: DiagramActions | undefined;
 }
@@ -64,7 +64,7 @@ function circleRadius(places: number): number {
   return Math.max(158, 26 * places);
 }
 
-/** Requests that a scenario sends by hand come from the centre. */
+/** Returns a server's position. A negative id stands for the scenario's script, whose requests come from the centre. */
 function placeOf(id: MemberId, places: number): Point {
   if (id < 0) return { x: 0, y: 0 };
   const angle = (2 * Math.PI * id) / places;
@@ -94,7 +94,7 @@ function Link({
   const isOneWay = !works && !isCut(moment, to, from);
   const { length, transform } = wayOf(from, to, places);
   const name = isOneWay ? `The link from S${from} to S${to}` : `The link between S${a} and S${b}`;
-  // With a keyboard, links are cut in the panel of the selected server.
+  // Links need no keyboard focus: keyboard users cut them in the panel of the selected server.
   return (
     <g class={works ? "link" : "link cut"} transform={transform} role="img" aria-hidden={works}>
       <title>{`${name} ${works ? "works" : "is cut"}`}</title>
@@ -168,7 +168,7 @@ function Server({ moment, places, actions, server }: DiagramProps & { readonly s
   );
 }
 
-/** Returns a server's part in an election that is not decided for it yet, or null. */
+/** Returns a candidate's vote count, or the vote of a follower that knows no leader yet; otherwise null. */
 function voteText(
   { id, role, term, votedFor, leaderId, voters }: ServerState,
   { servers }: Moment,

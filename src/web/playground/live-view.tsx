@@ -14,7 +14,7 @@ const FIRST_SEED = 26;
 interface ControlProps {
   readonly live: LiveCluster;
   readonly moment: Moment;
-  /** Changes the cluster. That always happens in the present, also if the user has rewound. */
+  /** Runs an action on the cluster. If the user has rewound, playback first jumps to the end. */
   readonly act: (action: () => void) => void;
 }
 
@@ -71,12 +71,12 @@ export function LiveView() {
 }
 
 interface ActionProps extends Pick<ControlProps, "act"> {
-  /** false: it is not possible now. */
+  /** The button's action; false if it is not possible now. */
   readonly run: (() => void) | false;
   readonly children: string;
 }
 
-/** With `disabled` instead of `aria-disabled`, the button would lose the focus. */
+/** A button that changes the cluster. It uses `aria-disabled`, because `disabled` would drop the keyboard focus. */
 function Action({ act, run, children }: ActionProps) {
   return (
     <button aria-disabled={run === false} onClick={() => run !== false && act(run)}>

@@ -2,7 +2,8 @@ import { Buffer } from "buffer/index.js";
 import { render } from "preact";
 import { Playground } from "./playground.tsx";
 
-// The commands in the log of raft/ are Buffers, which browsers lack. The import names a file: "buffer" is built into Bun.
+// The Raft core needs Buffer, which browsers lack. The polyfill is imported by its file, because "buffer" is a built-in
+// of Bun.
 Object.assign(globalThis, { Buffer });
 
 render(<Playground />, document.body);

@@ -4,7 +4,7 @@ const MAX_LISTED = 40;
 
 type Look = Pick<RecordedMessage, "topic" | "kind">;
 
-/** Messages differ in shape as well as in colour. */
+/** The SVG path of each message's icon, so that messages differ in shape as well as in colour. */
 const SIGNS = {
   vote: "M-2.5-2a2.5 2.5 0 1 1 3.5 2.2Q0 .7 0 1.6M0 4.2v.1",
   heartbeat: "",

@@ -4,7 +4,7 @@ import type { Playback } from "./use-playback.ts";
 const SPEEDS = [0.25, 0.5, 1, 2, 5, 25];
 const SLIDER_STEPS = 500;
 
-/** Elements that use these keys themselves. */
+/** Selectors of the elements that handle the arrow keys or the space bar themselves. The player's shortcuts are off there. */
 const USES_ARROWS = "input, select, .scroll";
 const USES_SPACE = `${USES_ARROWS}, button, [role=button]`;
 

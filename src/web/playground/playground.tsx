@@ -9,7 +9,7 @@ import { SimulationView } from "./simulation-view.tsx";
 
 const SCENARIOS = new Map(scenarioFiles().map(({ name, text }) => [name, readScenario(text)]));
 
-/** `raftkv simulate --open` serves the page, not a frontend. */
+/** Whether the page is served by `raftkv simulate --open`, instead of by a frontend. */
 const HAS_SIMULATION = new URLSearchParams(location.search).has("simulation");
 
 /** Returns what the address selects: "live", "simulation", or the name of a scenario. */

@@ -33,7 +33,7 @@ export function SimulationView() {
 function Run({ seed, violation, recording }: SimulationRecording) {
   const [player] = useState(() => {
     const created = new Player(recording);
-    // The cause of a violation is mostly just before it.
+    // A failed run opens at its end, because the cause of a violation is usually just before it.
     if (violation === null) created.seek(recording.messages[0]?.sentAt ?? recording.servers[0]?.[0]?.at ?? 0);
     else created.jumpToEnd();
     return created;

@@ -4,9 +4,9 @@ const LINKS = { Cluster: "/#cluster", Keys: "/#keys", Load: "/#load", Playground
 
 interface HeaderProps {
   readonly current: keyof typeof LINKS;
-  /** The page is served without a cluster, so the other pages do not exist. */
+  /** Whether the page is served without a cluster, so that the other pages do not exist. */
   readonly isAlone?: boolean;
-  /** Shown at the right end. */
+  /** Content for the right end of the header. */
   readonly children?: ComponentChildren;
 }
 

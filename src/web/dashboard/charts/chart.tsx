@@ -16,11 +16,11 @@ const LOGARITHMIC: Plot.Scale = {
 };
 const DECADES = [0.01, 0.1, 1, 10, 100, 1000, 10_000];
 
-/** Variables of the stylesheet. Dashes tell the lines apart without colours. */
+/** The CSS variables that colour the lines. Dash patterns also tell the lines apart without colour. */
 const COLOURS = ["accent", "good", "warning", "text", "bad"];
 const DASHES = [[], [6, 3], [2, 2]];
 
-/** The pointer shows the events within this part of the range. */
+/** Hovering shows the events within this fraction of the time range around the pointer. */
 const NEAR = 0.01;
 const MAX_NEAR_EVENTS = 4;
 
@@ -31,11 +31,14 @@ interface ChartProps {
   readonly times: readonly number[];
   readonly nowMs: number;
   readonly events: readonly ShownEvent[];
-  /** The chosen minute. */
+  /** The start of the minute that the user has selected; null if none is. */
   readonly atMs: number | null;
 }
 
-/** The legend has the values under the pointer, of the chosen minute, or the latest. It is what screen readers get. */
+/**
+ * Draws one chart. Its legend, which screen readers get, shows the values under the pointer, at the selected minute, or
+ * else the latest.
+ */
 export function Chart(props: ChartProps) {
   const { title, kind, members, times, nowMs, events, atMs } = props;
   const lines = useMemo(() => kind.linesOf(members, times), [members, times]);
@@ -147,7 +150,7 @@ function isolatedPoints({ data }: Plot, series: number): number[] {
   return [...data[0].keys()].filter((at) => has(at) && !has(at - 1) && !has(at + 1));
 }
 
-/** A canvas cannot use the variables of a stylesheet by itself. */
+/** Returns the value of a CSS colour variable, which a canvas cannot resolve by itself. */
 function colour(name: string): string {
   return getComputedStyle(document.body).getPropertyValue(`--${name}`);
 }

@@ -14,13 +14,13 @@ const POLLS_PER_RANGE = 60;
 const MAX_POLL_MS = 60_000;
 
 interface ChartsProps {
-  /** The series from a frontend lack the names of members that are down. */
+  /** The members' names. The series from a frontend lack the names of members that are down. */
   readonly names: readonly NamedMember[];
-  /** By default, all charts. */
+  /** The titles of the charts to show. Default: all. */
   readonly titles?: readonly string[];
   readonly period: Period;
   readonly events: readonly ShownEvent[];
-  /** Shown beside the choice of the range. */
+  /** Controls to show beside the range selector. */
   readonly children: ComponentChildren;
 }
 
@@ -59,7 +59,7 @@ export function Charts({ names, titles, period: { range, atMs }, events, childre
             what="figures"
             members={series.members.map((each) => ({ ...each, warnings: [each.warning] }))}
           />
-          {/* A plot has a fixed number of lines. */}
+          {/* The key recreates the plots when the member count changes, because a plot has a fixed number of lines. */}
           <div class="columns charts" key={series.members.length}>
             {shown.map(([title, kind]) => (
               <Chart key={title} title={title} kind={kind} events={events} atMs={atMs} {...series} />

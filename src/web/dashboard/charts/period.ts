@@ -1,8 +1,8 @@
-/** The range of the charts and the chosen minute. The address of the page holds them, so that it can be shared. */
+/** The time range of the charts and the selected minute. Both are kept in the URL, so that a view can be shared. */
 
 export const MINUTE_MS = 60_000;
 
-/** In seconds. */
+/** The selectable time ranges, with their lengths in seconds. */
 export const RANGES: ReadonlyMap<string, number> = new Map([
   ["5m", 300],
   ["15m", 900],

@@ -4,22 +4,22 @@ import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/w
 import { formatDuration, formatRate, formatRounded } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 
-/** Members take a sample every 5 seconds. A sum over a younger step would lack some members. */
+/** Charts end this long before now. Members take a sample every 5 seconds, so a more recent sum would lack some members. */
 const SETTLED_MS = 6000;
 
 export interface Line {
   readonly label: string;
-  /** One for each step. null: nothing was measured. */
+  /** One value per time step; null where nothing was measured. */
   readonly values: readonly (number | null)[];
 }
 
-/** Gets the points of one step, at least one. */
+/** Computes a chart value from the points of one time step. There is always at least one point. */
 type Measure = (points: readonly SeriesPoint[]) => number | null;
 
 export interface ChartKind {
   readonly about: string;
   readonly format: (value: number) => string;
-  /** For values with spikes, which would flatten all others. */
+  /** Whether the y axis is logarithmic, so that spikes do not flatten all other values. */
   readonly isLogarithmic?: boolean;
   readonly linesOf: (members: readonly MemberSeries[], times: readonly number[]) => readonly Line[];
 }
@@ -102,7 +102,10 @@ function sum(points: readonly SeriesPoint[], field: keyof SeriesPoint): number {
   return points.reduce((total, point) => total + point[field], 0);
 }
 
-/** Divides by the longest duration. Adding the members' rates would count a client twice that moves to another member. */
+/**
+ * Returns the rate per second: the total over the longest duration. Adding the members' rates would count a client
+ * twice if it changes members.
+ */
 function rate(field: keyof SeriesPoint): Measure {
   return (points) => (1000 * sum(points, field)) / Math.max(...points.map(({ durationMs }) => durationMs));
 }

@@ -10,23 +10,23 @@ import { memberName } from "../../../health/naming.ts";
 
 const POLL_MS = 30_000;
 
-/** Members record the events of a failure within seconds after their status shows it. */
+/** The poll interval just after a term or role has changed, because members record the related events within seconds. */
 const FAST_POLL_MS = 1000;
 const FAST_FOR_MS = 6000;
 
 const TONES = { info: "muted", warn: "warning", error: "bad" } as const;
 
-/** The kinds that tell whether a member runs. */
+/** The event kinds that show whether a member is running. */
 const LIFE_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "crashed", "failed", "reachable"]);
 
 export interface ShownEvent extends JournalEvent {
   readonly tone: Tone;
-  /** The repeats and the author. */
+  /** The event's second line: how often it was repeated, and who caused it. */
   readonly detail: string;
 }
 
 export interface Journal extends EventsReply {
-  /** Without the warnings that are only lines of a log, such as slow calls. Under load, those outnumber all other events. */
+  /** All events except logged warnings, such as slow calls. Under load, those outnumber all other events. */
   readonly events: readonly ShownEvent[];
   readonly withLogWarnings: readonly ShownEvent[];
 }
@@ -52,7 +52,7 @@ function shownEvent(event: JournalEvent, members: EventsReply["members"]): Shown
     repeats > 0 && `${formatCount(repeats + 1)} times until ${formatMoment(lastMs)}`,
     droppedMs > 0 && `events of this kind up to ${formatMoment(droppedMs)} were dropped`,
     address !== "" && `from ${address}`,
-    // The user name is last, so that no name can pass for an address.
+    // The user name comes last, so that a crafted name cannot imitate an address.
     user !== "" && `by ${formatName(utf8Of(user))}`,
   ];
   return {
@@ -63,7 +63,7 @@ function shownEvent(event: JournalEvent, members: EventsReply["members"]): Shown
   };
 }
 
-/** Returns when a member was stopped cleanly; null unless that is the last sign of it. */
+/** Returns when a member was stopped cleanly; null unless that stop is its latest lifecycle event. */
 export function stoppedAt(
   events: readonly Pick<JournalEvent, "kind" | "member" | "timeMs">[],
   id: number,

@@ -11,13 +11,13 @@ import type { Change } from "./live-keys.ts";
 interface DeletedKeysProps {
   readonly range: KeyRange;
   readonly containing: ByteString;
-  /** What the watch has seen. A key may exist again after the search has found it deleted. */
+  /** The changes from the live watch. They reveal keys that were created again after the search found them deleted. */
   readonly watched: readonly Change[];
   readonly selected: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
-/** Searches only when it is asked to, because it reads all changes of the range. */
+/** Lists deleted keys. The search starts only on a click, because it reads all changes of the range. */
 export function DeletedKeys({ range, containing, watched, selected, onSelect }: DeletedKeysProps) {
   const [deletions, setDeletions] = useState<Deletions | null>(null);
   const { isRunning, error, run } = useAction();

@@ -3,16 +3,16 @@ import { diffChars, diffLines, diffWordsWithSpace, type Change } from "diff";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText, escaped, formatCount } from "../format.ts";
 
-/** The comparison blocks the page. Beyond these limits, larger parts count as replaced. */
+/** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
 const EFFORT = { maxEditLength: 1000, timeout: 250 };
-/** Equal ends are not compared, except for so many characters, which keep the words at a change whole. */
+/** The common prefix and suffix are left out of the diff, except for this many characters, which keep changed words whole. */
 const MARGIN = 40;
 /** The characters that are shown at each end of a long part. An escaped byte takes four. */
 const SHOWN_ENDS = { same: 120, removed: 1000, added: 1000 };
 const MAX_PARTS = 500;
 
 export interface DifferencePart {
-  /** The text of "omitted" says what is left out. */
+  /** For the kind "omitted", `text` describes what is left out. */
   readonly kind: "same" | "removed" | "added" | "omitted";
   readonly text: string;
 }
@@ -21,7 +21,7 @@ interface Run extends DifferencePart {
   readonly kind: keyof typeof SHOWN_ENDS;
 }
 
-/** Returns no parts for equal values. */
+/** Returns the diff of two values, which is empty if they are equal. */
 export function differenceOf(before: ByteString, after: ByteString): readonly DifferencePart[] {
   if (before === after) return [];
   const [oldText, newText] = [editableText(before), editableText(after)];
@@ -32,7 +32,7 @@ export function differenceOf(before: ByteString, after: ByteString): readonly Di
   return rest ? [...parts, { kind: "omitted", text: "further changes are not shown" }] : parts;
 }
 
-/** Returns undefined if it gives up. */
+/** A diff algorithm. It returns undefined if it exceeds the limits in `EFFORT`. */
 type Compare = (before: string, after: string) => readonly Change[] | undefined;
 
 const compareText: Compare = (before, after) =>

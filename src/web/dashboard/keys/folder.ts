@@ -18,14 +18,17 @@ export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
 
 export interface Entry extends Pick<Child, "name" | "stem"> {
   readonly isFolder: boolean;
-  /** null: the leader is of a release without sizes. */
+  /** The size of the key or folder; null if the leader's release does not report sizes. */
   readonly size: Size | null;
 }
 
 export interface Folder {
   readonly revision: number;
   readonly keys: number;
-  /** null: as in Entry. Then the entries are the first keys, and `containing` is ignored. */
+  /**
+   * The folder's size; null if the leader's release reports no sizes. `entries` is then a flat list, and `containing`
+   * is ignored.
+   */
   readonly total: Size | null;
   readonly entries: readonly Entry[];
   readonly otherEntries: number;
@@ -34,7 +37,7 @@ export interface Folder {
 interface Loaded {
   readonly folder: Folder | null;
   readonly error: string | null;
-  /** The query as JSON. */
+  /** The query that produced this result, as JSON, to detect a change of the query. */
   readonly asked: string;
   readonly nextAtMs: number;
 }

@@ -9,27 +9,27 @@ import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire
 
 const PAGE_VERSIONS = 10;
 const PAGE_CHANGES = 1000;
-/** A search for deleted keys stops after so many pages, or so many keys, until the user asks for more. */
+/** A search for deleted keys pauses after SEARCHED_PAGES pages or FOUND_KEYS keys, until the user asks for more. */
 const SEARCHED_PAGES = 20;
 const FOUND_KEYS = 100;
 
 export interface PastChange extends Version {
-  /** null: unknown. */
+  /** The time and author of the change; null if they are unknown. */
   readonly stamp: Stamp | null;
-  /** null: the key did not exist, unless `isPreviousCompacted`. */
+  /** The version before the change; null if the key did not exist, or if `isPreviousCompacted`. */
   readonly previous: Version | null;
   readonly isPreviousCompacted: boolean;
 }
 
 export interface History {
-  /** The latest comes first. */
+  /** The changes, newest first. */
   readonly changes: readonly PastChange[];
-  /** "": there are no older changes. */
+  /** The cursor of the next older page; "" if there is none. */
   readonly cursor: string;
   readonly compactedRevision: number;
 }
 
-/** Returns the `known` changes of a key up to `lastRevision`, and the page before them. */
+/** Reads the next older page of a key's changes up to `lastRevision`, and returns it appended to `known`. */
 export async function readHistory(
   key: ByteString,
   lastRevision: number,
@@ -79,7 +79,7 @@ export function describeStamp(stamp: Stamp | null): string {
   const facts = [
     formatMoment(timeMs),
     lease === "" ? "" : `lease ${formatLease(lease)} ${expired ? "expired" : "revoked"}`,
-    // The user name is last, so that no name can pass for an address or a lease.
+    // The user name comes last, so that a crafted name cannot imitate an address or a lease.
     address === "" ? "" : `from ${address}`,
     user === "" ? "" : `by ${user}`,
   ];

@@ -33,7 +33,7 @@ function valueOf({ text, isBase64 }: Draft): ByteString {
 /** Writes an old value, unless the key has changed since `seen`. An existing key keeps its lease, and a deleted one gets its old lease. */
 async function restoreVersion({ key, value, lease }: Version, seen: KeyState): Promise<void> {
   if (seen.current !== null) return writeKey(key, value, seen.current);
-  // A transaction cannot tell that a missing key was created and deleted again.
+  // The history is checked, because a transaction cannot detect that a missing key was created and deleted meanwhile.
   if (await hasChangedAfter(key, seen.revision)) {
     throw new Error("Nothing was written: another client has changed the key.");
   }
@@ -64,7 +64,10 @@ interface KeyEditorProps {
   readonly onWritten: (key: ByteString) => void;
 }
 
-/** Never replaces the text by itself, and never overwrites a version that the user has not seen. */
+/**
+ * Edits one key. A change by another client never replaces the draft, and a save never overwrites a version that the
+ * user has not seen.
+ */
 export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEditorProps) {
   const heading = useFocus<HTMLHeadingElement>();
   const [state, setState] = useState<KeyState | null>(null);
@@ -165,7 +168,7 @@ function describeVersion(shown: Version | null): string {
 
 interface NewKeyProps {
   readonly prefix: string;
-  /** null: the user has cancelled. */
+  /** Called with the created key, or with null if the user has cancelled. */
   readonly onDone: (key: ByteString | null) => void;
 }
 

@@ -14,7 +14,7 @@ interface KeyHistoryProps {
   readonly name: ByteString;
   /** The revision at which the editor has read the key. The history ends there, so both show the same state. */
   readonly revision: number;
-  /** null: the user may not write the key. */
+  /** Restores an old version; null if the user may not write the key. */
   readonly onRestore: ((version: Version) => Promise<void>) | null;
 }
 
@@ -84,7 +84,7 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
   const others = changes.filter((each) => each !== change && each.version > 0);
   const base = other ?? change.previous;
   const [older, newer] = base !== null && base.revision > change.revision ? [change, base] : [base, change];
-  // A deletion stands for the version that it has deleted.
+  // For a deletion, the deleted version is shown and can be restored.
   const shown = change.version === 0 ? change.previous : change;
   const isPresent = change === changes[0] && change.version > 0;
 
@@ -126,7 +126,7 @@ function Comparison({ change, changes, onRestore }: ComparisonProps) {
   );
 }
 
-/** `older` is null if the key did not exist. */
+/** Shows the diff between two versions. `older` is null if the key did not exist. */
 function Difference({ older, newer }: { readonly older: Version | null; readonly newer: Version }) {
   const [parts, isByFields] = useMemo(() => {
     const values = [older?.value ?? "", newer.value] as const;
@@ -163,7 +163,7 @@ function partElement({ kind, text }: DifferencePart) {
   return kind === "added" ? <ins class="good">{visible}</ins> : <del class="bad">{visible}</del>;
 }
 
-/** Fills its field only when it is opened, because a value may have megabytes. */
+/** Shows a whole value in a collapsed section. It is rendered only when opened, because a value may have megabytes. */
 function WholeValue({ version: { value, revision } }: { readonly version: Version }) {
   const [isOpen, setOpen] = useState(false);
   const text = useMemo(() => editableText(value), [value]);

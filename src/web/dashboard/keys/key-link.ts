@@ -5,11 +5,14 @@ import { utf8Of } from "../format.ts";
 export interface KeyLink {
   readonly search: ByteString;
   readonly match: "prefix" | "containing";
-  /** null: no key is open. */
+  /** The key that is open in the editor; null if none is. */
   readonly key: ByteString | null;
 }
 
-/** Escapes byte by byte, because keys need not be UTF-8. Also escapes punctuation that a chat program would cut off a link. */
+/**
+ * Returns the URL fragment. It escapes bytewise, because keys need not be UTF-8, and also final punctuation, which chat
+ * programs cut off.
+ */
 export function hashOfLink({ search, match, key }: KeyLink): string {
   const fields = [
     ...(search === "" && match === "prefix" ? [] : [`${match}=${encoded(search)}`]),

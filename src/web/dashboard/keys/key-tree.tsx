@@ -8,7 +8,7 @@ import { useFolder, type Entry, type Folder, type FolderQuery } from "./folder.t
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
-  /** The latest change that the page has seen. Older folders are loaded again. */
+  /** The newest revision that the page has seen. Folders that were loaded before it are reloaded. */
   readonly revision: number;
   readonly watchError: string | null;
   readonly selected: ByteString | null;
@@ -70,7 +70,7 @@ function OpenFolder({ tree, prefix }: { readonly tree: TreeProps; readonly prefi
 interface EntriesProps {
   readonly tree: TreeProps;
   readonly folder: Folder;
-  /** What the folder's own row shows of each name. */
+  /** The prefix that the parent folder's row already shows. It is cut from the entries' names. */
   readonly parent: ByteString;
   readonly limit: number;
   readonly onLimit: (limit: number) => void;
@@ -78,7 +78,7 @@ interface EntriesProps {
 
 function Entries({ tree, folder, parent, limit, onLimit }: EntriesProps) {
   const { entries, otherEntries } = folder;
-  // Very long names end a list before its limit.
+  // With very long names, the server returns fewer entries than `limit`. A higher limit would then not help.
   const canGrow = limit < MAX_CHILDREN && entries.length >= limit;
   return (
     <>
@@ -107,7 +107,7 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
   useEffect(() => {
     if (hasSelected) setOpen(true);
   }, [tree.selected]);
-  // A key can have the name of its folder.
+  // A key that equals its folder's prefix is shown in full, instead of as an empty name.
   const name = stem.slice(parent.length) || stem;
   const share = size && folder.total ? (100 * bytesOf(size)) / bytesOf(folder.total) : 0;
   return (
@@ -135,7 +135,7 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
   );
 }
 
-/** A longer name is cut. The editor shows all of it. */
+/** The tree truncates longer key names. The editor shows them in full. */
 const MAX_NAME_BYTES = 400;
 
 function bytesOf({ bytes, historyBytes }: Size): number {

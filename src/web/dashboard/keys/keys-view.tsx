@@ -20,7 +20,7 @@ import { hashOfLink, linkOfHash, type KeyLink } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
 import { MAX_CHANGES_PER_SECOND, useLiveKeys, type Change } from "./live-keys.ts";
 
-/** Waits for the next keystroke of a search. */
+/** The debounce delay of the search field. */
 const TYPING_MS = 200;
 
 type WatchState = "live" | "paused" | "flooded";
@@ -91,7 +91,7 @@ function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
   const [byName, setByName] = useState(true);
   const [watch, setWatch] = useState<WatchState>("live");
   const [reloads, setReloads] = useState(0);
-  // Browsers open six HTTP/1 connections to a port. Watches of hidden tabs would take them all.
+  // A hidden tab stops its watch, because browsers allow only six HTTP/1 connections per port.
   useRenderOn(document, "visibilitychange");
   const isLive = watch === "live" && !document.hidden;
   const range = intersection(scope, keysWithPrefix(prefix));
@@ -175,7 +175,10 @@ function KeyBrowser({ link, scope, mayCreate, mayWrite }: KeyBrowserProps) {
   );
 }
 
-/** A search replaces the address of the page, so that "back" does not undo it letter by letter. */
+/**
+ * The search field. It replaces the URL instead of adding to the browser's history, so that "back" does not undo single
+ * letters.
+ */
 function Search({ link: { search, match } }: { readonly link: KeyLink }) {
   const [typed, setTyped] = useState<string | null>(null);
   useEffect(() => {

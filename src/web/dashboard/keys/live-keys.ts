@@ -6,7 +6,7 @@ import { listKeys, watchKeys, type Version } from "./store.ts";
 
 const MAX_CHANGES = 100;
 const RETRY_MS = 2000;
-/** Shows changes that arrive together at once. */
+/** Changes that arrive within this time are rendered together. */
 const RENDER_MS = 50;
 
 /** Above this rate the watch pauses: nobody can read along, and the frontend would encode every write as JSON. */
@@ -17,9 +17,9 @@ export interface Change extends Pick<Version, "key" | "revision" | "version"> {
 }
 
 interface LiveKeys {
-  /** The latest that the page has seen; null while it is not connected. */
+  /** The newest revision that the page has seen; null while it is not connected. */
   readonly revision: number | null;
-  /** The latest comes first. */
+  /** The most recent changes, newest first. */
   readonly changes: readonly Change[];
   readonly error: string | null;
 }
@@ -27,7 +27,7 @@ interface LiveKeys {
 interface LiveKeysOptions {
   readonly range: KeyRange;
   readonly isLive: boolean;
-  /** Another number reads the revision again. */
+  /** A counter that the caller increments to read the revision again. */
   readonly reloads: number;
   readonly onFlood: () => void;
 }

@@ -11,14 +11,14 @@ export interface Version {
   readonly revision: number;
   /** 1 for a new key, and 0 for a deleted one. */
   readonly version: number;
-  /** "0": none. */
+  /** The lease id in decimal; "0" if the key has no lease. */
   readonly lease: string;
 }
 
 /** The first keys of a range, without their values. */
 interface Listing {
   readonly keys: readonly ByteString[];
-  /** Of the whole range. */
+  /** The number of keys in the whole range. */
   readonly count: number;
   readonly revision: number;
 }
@@ -50,9 +50,9 @@ export async function listKeys(range: KeyRange, limit: number): Promise<Listing>
 }
 
 export interface KeyState {
-  /** null: the key does not exist. */
+  /** The key's current version; null if it does not exist. */
   readonly current: Version | null;
-  /** Of the store. */
+  /** The store's revision at the time of the read. */
   readonly revision: number;
 }
 
@@ -61,7 +61,10 @@ export async function readKey(key: ByteString): Promise<KeyState> {
   return { current: kvs.map(versionOf)[0] ?? null, revision: Number(header.revision) };
 }
 
-/** Sets a key, by default with its lease; null deletes it. Rejects unless the key is still as `seen`; null: it did not exist. */
+/**
+ * Puts a key, or deletes it if `value` is null. Rejects if the key has changed since the version `seen`, which is null
+ * for a key that did not exist. By default the key keeps its lease.
+ */
 export async function writeKey(
   name: ByteString,
   value: ByteString | null,
@@ -126,7 +129,7 @@ function versionOf({
   };
 }
 
-/** A standby serves only serializable reads. */
+/** Reads a range linearizably, or serializably if the cluster is a standby, which serves no other reads. */
 function readRange(request: object): Promise<RangeJson> {
   return call<RangeJson>("kv/range", request).catch((error: unknown) => {
     if (!isNamed(error, "standby")) throw error;

@@ -3,10 +3,10 @@
  * Kubernetes never reuses a number. Other fields are shown by their numbers.
  */
 
-/** A "map" has entries of a name and a text, and "quantities" of a name and a Quantity. */
+/** How a field is decoded. "map" is a map of strings, and "quantities" is a map of Kubernetes Quantity values. */
 export type Shape = "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | Fields;
 
-/** A name alone stands for a text or a number. */
+/** The fields of a message, by number. A field without a shape is a string or a number. */
 export interface Fields {
   readonly [number: number]: string | readonly [name: string, shape: Shape];
 }
@@ -87,7 +87,7 @@ const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
 const TEMPLATE = ["template", { ...OBJECT, 2: ["spec", POD_SPEC] }] as const;
 const REPLICATED: Fields = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
 
-/** By apiVersion and kind. */
+/** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
 export const KINDS: ReadonlyMap<string, Fields> = new Map<string, Fields>([
   ["v1 Pod", { 2: ["spec", POD_SPEC], 3: ["status", POD_STATUS] }],
   ["v1 ConfigMap", { 2: ["data", "map"], 3: ["binaryData", "map"], 4: ["immutable", "boolean"] }],

@@ -5,9 +5,9 @@ import { outlineOf, storedObjectOf } from "./stored-object.ts";
 
 interface ObjectViewProps {
   readonly value: ByteString;
-  /** Another value that the children show. */
+  /** A second value that `children` display, as in a diff. If it is a Secret, they are hidden too. */
   readonly other?: ByteString;
-  /** Shows the bytes. It is hidden together with the data of a Secret. */
+  /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;
 }
 

@@ -1,27 +1,27 @@
-/** Reads protobuf that anybody may have written, with or without the names of its fields. */
+/** Decodes untrusted protobuf for display, with or without the names of its fields. */
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText } from "../format.ts";
 import type { Fields, Shape } from "./field-names.ts";
 
-/** A field has a text, or further fields. These are read on demand, so the reader's limits also bound the work. */
+/** A decoded field, with text or nested fields. Nested fields are decoded lazily, so the display limits also bound the work. */
 export interface Field {
   readonly name: string;
   readonly content: string | (() => readonly Field[]);
 }
 
-/** A longer message counts as malformed. */
+/** A message with more fields counts as malformed. */
 const MAX_FIELDS = 100_000;
 
 type WireValue = ByteString | bigint;
 
 interface WireMessage {
   readonly fields: readonly (readonly [number: number, value: WireValue])[];
-  /** false: `fields` has what precedes the fault. */
+  /** False if the message is malformed. `fields` then holds the fields before the error. */
   readonly isWhole: boolean;
 }
 
-/** Knows varints and fields with a length. Kubernetes' own kinds use no other wire types. */
+/** Splits a message into varint and length-delimited fields. Kubernetes' built-in kinds use no other wire types. */
 export function wireMessageOf(bytes: ByteString): WireMessage {
   const fields: [number, WireValue][] = [];
   let at = 0;
@@ -58,7 +58,10 @@ export function textOrSize(bytes: ByteString): string {
   return editableText(bytes) ?? `(${formatSize(bytes.length)} that are not text)`;
 }
 
-/** Leaves out empty fields and zeros without a name, which Kubernetes writes for all that is not set. */
+/**
+ * Decodes a message for display. It omits empty fields and unnamed zeros, which Kubernetes writes for everything that
+ * is unset.
+ */
 export function protobufFields(message: ByteString, names: Fields): readonly Field[] {
   const { fields, isWhole } = wireMessageOf(message);
   const result: Field[] = [];
@@ -91,7 +94,8 @@ function contentOf(value: WireValue, shape: Shape | null): Field["content"] {
     return Number.isNaN(time.getTime()) ? "(not a time)" : time.toISOString().replace(".000", "");
   }
   if (typeof shape === "string") return textOrSize(value);
-  // Without a name, a text and a message look alike. Nearly every message has an unprintable tag or length near its start.
+  // Without a schema, strings and nested messages look alike. But nearly every message has an unprintable byte near its
+  // start.
   const isMessage =
     shape !== null || (/[^ -~\x80-\xff]/.test(value.slice(0, 64)) && wireMessageOf(value).isWhole);
   return isMessage ? () => protobufFields(value, shape ?? {}) : textOrSize(value);

@@ -15,15 +15,15 @@ const MAX_DEPTH = 16;
 const MAX_TEXT = 1000;
 const MAX_TITLE = 200;
 
-/** What a Secret shows unasked. Annotations are not among it: `kubectl apply` copies the data into one. */
+/** The fields of a Secret that are always visible. Annotations are not, because `kubectl apply` copies the data into one. */
 const OPEN_FIELDS =
   /^(type|immutable|metadata\.(name|namespace|uid|generation|creationTimestamp|labels\..*))$/;
 const HIDDEN = "(hidden)";
 
 export interface StoredObject {
-  /** Such as "Pod default/web". */
+  /** The kind, namespace and name, such as "Pod default/web". */
   readonly title: string;
-  /** Such as "v1, protobuf". */
+  /** The API version and encoding, such as "v1, protobuf". */
   readonly format: string;
   readonly isSecret: boolean;
   readonly fields: () => readonly Field[];
@@ -41,7 +41,10 @@ export function summaryOf(value: ByteString): string {
   return storedObjectOf(value)?.title ?? preview(value);
 }
 
-/** Returns the outlines of two protobuf objects, with secret data. null: only their bytes can show how they differ. */
+/**
+ * Returns two protobuf objects as text for a diff, with secret data. Returns null if either is not protobuf, or the
+ * texts are equal.
+ */
 export function outlinesToCompare(
   before: ByteString,
   after: ByteString,
@@ -124,7 +127,7 @@ function titleOf(kind: string, namespace: string, name: string): string {
   );
 }
 
-/** Escapes what could pass for another line, or turn the text around. */
+/** Truncates text, and escapes characters that could fake a new line or reverse the text direction. */
 function oneLine(text: string, maxLength: number): string {
   const shown = text
     .slice(0, maxLength)

@@ -7,7 +7,7 @@ import { useAction } from "../hooks.ts";
 import { describeSubject, MEASURE_LABELS, parseAmount, saveLimit } from "./limit-calls.ts";
 
 interface LimitFormProps {
-  /** What the form begins with. */
+  /** The prefix or user that the form shows initially. */
   readonly first: LimitSubject;
   readonly limits: readonly Limit[];
   readonly onClose: () => void;
@@ -17,7 +17,7 @@ export function LimitForm({ first, limits, onClose }: LimitFormProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => dialog.current?.showModal(), []);
   const [former] = useState(() => limits.find((limit) => isSameSubject(limit, first)));
-  // The field of the name has escapes for bytes that are not text, so the subject is kept beside it.
+  // The subject has its own state, because the name field shows binary bytes as escapes, which cannot be read back.
   const [subject, setSubject] = useState<LimitSubject>({ scope: first.scope, name: first.name });
   const { isRunning, error, run } = useAction();
   const measures = subject.scope === "user" ? RATES : MEASURES;

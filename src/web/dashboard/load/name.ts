@@ -1,7 +1,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { escaped, readable } from "../format.ts";
 
-/** Returns a name as one line. It gets escapes if a character is invisible or could turn the text around. */
+/** Returns a name as one line. It is escaped if a character is invisible or could reverse the text direction. */
 export function formatName(bytes: ByteString): string {
   const text = readable(bytes);
   return /[\p{C}\p{Zl}\p{Zp}]/u.test(text) ? escaped(bytes) : text;

@@ -13,7 +13,7 @@ export interface LoadRow {
   readonly name: string;
   readonly detail: string;
   readonly load: LoadFigures;
-  /** What a limit for this row would be for. null: a client without a user, or the rest. */
+  /** The user or prefix that the row's "Limit" button applies to; null for a client without a user, and for "(other keys)". */
   readonly subject: LimitSubject | null;
 }
 
@@ -46,7 +46,7 @@ function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad
   const host = address.includes(":") ? `[${address}]` : address;
   const name: ByteString = utf8Of(user);
   return {
-    // The user name is last, so that no name can pass for an address.
+    // The user name comes last, so that a crafted name cannot imitate an address.
     name: `${formatName(utf8Of(port === 0 ? address || "unknown" : `${host}:${port}`))}${user === "" ? "" : ` · ${formatName(name)}`}`,
     detail: `${method} ${formatName(atob(key))}`,
     load,
