@@ -7,9 +7,9 @@ type KvErrorCode = "unknownOutcome" | "unavailable" | "aborted" | "closed" | "in
 declare class KvError extends Error {
     readonly name = "KvError";
     readonly code: KvErrorCode;
-    /** Of a watch that is "compacted": the revision of the compaction. Of an "invalidValue" that was read: its revision. */
+    /** The compaction revision if a watch fails with "compacted", or the value's revision if a read fails with "invalidValue". */
     readonly revision: number | undefined;
-    /** Of an "invalidValue" that was read: its key. */
+    /** The key whose value made a read fail with "invalidValue". */
     readonly key: string | undefined;
     constructor(code: KvErrorCode, message: string, options?: {
         readonly cause?: unknown;
@@ -25,7 +25,7 @@ interface CallOptions {
     readonly signal?: AbortSignal | undefined;
 }
 
-/** The surface of the client. Every name here is a promise to programs. */
+/** The public types of the client. Programs depend on every name here, so none may change. */
 
 interface ConnectOptions {
     /** "host:port" or URLs of members or frontends of one cluster. Default: 127.0.0.1:8001. */
@@ -38,9 +38,9 @@ interface ConnectOptions {
     } | undefined;
     readonly user?: string | undefined;
     readonly password?: string | undefined;
-    /** The default of all calls, and the limit of connecting. Default: 10,000. */
+    /** The timeout of `connect`, and the default timeout of all calls. Default: 10,000. */
     readonly timeoutMs?: number | undefined;
-    /** Aborts only the connecting. */
+    /** Aborts `connect`, but no later calls. */
     readonly signal?: AbortSignal | undefined;
 }
 /** A string stands for its UTF-8 bytes. */
@@ -55,7 +55,7 @@ type Keys = {
 };
 
 interface ReadOptions extends CallOptions {
-    /** Reads the past. Default: the present. */
+    /** The revision to read at. Default: the current one. */
     readonly revision?: number | undefined;
 }
 interface WriteOptions extends CallOptions {
@@ -63,7 +63,7 @@ interface WriteOptions extends CallOptions {
     readonly guard?: Guard | undefined;
 }
 interface PutOptions extends WriteOptions {
-    /** Deletes the key after so many seconds. */
+    /** Deletes the key after this many seconds. */
     readonly ttl?: number | undefined;
     /** Deletes the key when this lease ends. */
     readonly lease?: Lease | bigint | undefined;
@@ -101,11 +101,11 @@ interface LockOptions extends LeaseOptions {
     readonly value?: string | undefined;
 }
 interface CloseOptions {
-    /** How long to wait for the work of `withLock` and for writes in flight. Default: 5,000. */
+    /** How long to wait for `withLock` callbacks and in-flight writes. Default: 5,000. */
     readonly timeoutMs?: number | undefined;
 }
 interface Named {
-    /** Bytes that are not UTF-8 are replaced here. `keyBytes` is exact. */
+    /** The key as text, with U+FFFD for bytes that are not UTF-8. `keyBytes` is exact. */
     readonly key: string;
     readonly keyBytes: Uint8Array;
 }
@@ -115,7 +115,7 @@ interface Entry<Value> extends Named {
     readonly modRevision: number;
     /** How often the key was put since it was created. */
     readonly version: number;
-    /** JSON.stringify of the entry writes it as a decimal string. */
+    /** The id of the key's lease. JSON.stringify of the entry writes it as a decimal string. */
     readonly lease: bigint | undefined;
 }
 type Change<Value> = {
@@ -129,26 +129,29 @@ type Change<Value> = {
 type WatchEvent<Value> = Change<Value> & {
     /** Whether the watch yields no more events of this revision. Not enumerable: JSON and copies of the event lack it. */
     readonly isLastOfRevision: boolean;
-    /** Only with the option `previous`. undefined if the key did not exist, or if its value was not valid. */
+    /**
+     * The entry before this event, if the option `previous` is set. undefined if the key did not exist, or its value was
+     * invalid.
+     */
     readonly previous?: Entry<Value> | undefined;
 };
-/** A field is undefined if it was not recorded, or if the caller may not read it. */
+/** A change with its time and author. A field is undefined if it was not recorded, or if the caller may not read it. */
 type PastChange<Value> = Change<Value> & {
     readonly time: Date | undefined;
     readonly user: string | undefined;
     readonly address: string | undefined;
 };
 interface Listing<Value> extends AsyncIterable<Entry<Value>> {
-    /** Resolves to the revision of all entries. A watch continues from the next one. */
+    /** Resolves to the revision at which the entries are read. To follow later changes, watch from that revision plus one. */
     revision(): Promise<number>;
 }
 interface KeyListing extends AsyncIterable<string> {
-    /** Resolves to the revision of all keys. */
+    /** Resolves to the revision at which the keys are read. */
     revision(): Promise<number>;
 }
 /** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
 interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
-    /** Falls only when the mirror starts over, after the cluster was restored or replaced. */
+    /** The store's revision that the entries reflect. It decreases only after the cluster was restored or replaced. */
     readonly revision: number;
     /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
     readonly isInTouch: boolean;
@@ -161,11 +164,14 @@ interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
     /** Stops following the store. The entries stay readable. */
     close(): Promise<void>;
 }
-/** One item for each key. */
+/** A tuple with one `Item` for each key of `KeyList`. */
 type Each<KeyList, Item> = {
     -readonly [At in keyof KeyList]: Item;
 };
-/** All fields that are given must hold. The numbers of a missing key are 0, and no condition on its value holds. */
+/**
+ * A comparison in a transaction. All given fields must hold. A missing key has version and revisions 0, and fails every
+ * comparison of `value`.
+ */
 interface Condition<Value> {
     readonly key: Bytes;
     /** How the key's field compares with the given one. Default: "=". */
@@ -186,14 +192,17 @@ type Operation<Value> = {
 };
 interface Transaction<Value> {
     readonly compare?: readonly Condition<Value>[];
-    /** Runs if all conditions hold. */
+    /** The operations to run if all conditions hold. */
     readonly success?: readonly Operation<Value>[];
     readonly failure?: readonly Operation<Value>[];
 }
 interface TransactionResult<Value> {
     readonly succeeded: boolean;
     readonly revision: number;
-    /** One for each operation that ran: the entry that a get has found, or else undefined. Throws "invalidValue" when it is read. */
+    /**
+     * One result per operation that ran: the entry that a get found, or else undefined. Reading this throws if a value is
+     * invalid.
+     */
     readonly results: readonly (Entry<Value> | undefined)[];
 }
 /** The keys of a cluster, with values that are read as `Value` and written as `Input`. */
@@ -224,7 +233,7 @@ interface Store<Value, Input = Value> {
     transaction(transaction: Transaction<Input>, options?: WriteOptions): Promise<TransactionResult<Value>>;
     /** Yields the entries in the order of their keys, all at one revision. */
     list(options: ListOptions & InvalidOptions): Listing<Value>;
-    /** As `list`, without reading the values. */
+    /** Yields the keys in order, all at one revision, without reading the values. */
     keys(options: ListOptions): KeyListing;
     count(options: {
         readonly prefix: Bytes;
@@ -236,12 +245,12 @@ interface Store<Value, Input = Value> {
     /** Yields the changes that are not compacted, oldest first. etcd does not have this call. */
     history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
 }
-/** Renews itself until it is revoked. */
+/** A lease that the client renews until it is revoked. */
 interface Lease extends AsyncDisposable {
     readonly id: bigint;
     /** Aborted while at least a third of the lease's time is left, if it cannot be renewed. Also aborted when it is revoked. */
     readonly signal: AbortSignal;
-    /** Deletes its keys. If the cluster cannot be reached, they go when the lease expires. */
+    /** Revokes the lease, which deletes its keys. If the cluster is unreachable, the keys are deleted when the lease expires. */
     revoke(options?: CallOptions): Promise<void>;
 }
 /** A key that is put again whenever it is missing, and after the cluster was restored or replaced. */
@@ -250,12 +259,12 @@ interface Registration extends AsyncDisposable {
     readonly isRegistered: boolean;
     /** Aborted when the registration has ended for good: it was closed, or has an `error`. */
     readonly signal: AbortSignal;
-    /** The error that has ended it, such as "permissionDenied". */
+    /** The error that has ended the registration, such as "permissionDenied". */
     readonly error: KvError | undefined;
     /** Removes the key, unless another client has replaced it. Never rejects: a key that cannot be removed expires. */
     close(): Promise<void>;
 }
-/** Names one turn at a lock. It can be sent to another process as JSON. */
+/** Identifies one acquisition of a lock, for writes that must happen under it. It can be sent to another process as JSON. */
 interface Guard {
     readonly key: string;
     readonly fencingToken: number;
@@ -263,10 +272,10 @@ interface Guard {
 interface Lock extends AsyncDisposable {
     /** Aborted before the lock can expire, when it is released or taken away, and when the client begins to close. */
     readonly signal: AbortSignal;
-    /** Higher for each later holder. */
+    /** A number that is higher for each later holder of the lock. */
     readonly fencingToken: number;
     readonly guard: Guard;
-    /** Never rejects: a lock that cannot be released expires. */
+    /** Releases the lock. Never rejects: a lock that cannot be released expires. */
     release(): Promise<void>;
 }
 interface Leader {
@@ -302,20 +311,20 @@ interface Client extends Store<string, Bytes>, AsyncDisposable {
     lease(options?: LeaseOptions): Promise<Lease>;
     /** Puts a key under a lease, and again after the lease is lost. `timeoutMs` and `signal` limit only the first put. */
     register(key: Bytes, value: Bytes, options?: LeaseOptions): Promise<Registration>;
-    /** Waits for its turn, without a limit unless `timeoutMs` is given. */
+    /** Waits for the lock, indefinitely unless `timeoutMs` is given. */
     lock(name: string, options?: LeaseOptions): Promise<Lock>;
-    /** Resolves to undefined if the lock is held. */
+    /** Takes the lock without waiting. Resolves to undefined if it is already held. */
     tryLock(name: string, options?: LockOptions): Promise<Lock | undefined>;
-    /** Holds a lock while `work` runs. Rejects with "lockLost" if it was at risk before `work` ended. */
+    /** Holds a lock while `work` runs. Rejects with "lockLost" if the lock may have been lost before `work` ended. */
     withLock<Result>(name: string, work: (lock: Lock) => Result | Promise<Result>, options?: LockOptions): Promise<Result>;
-    /** As `lock`, with a value by which others find the leader. */
+    /** Waits to become the leader of the election `name`. `leader` and `observe` then report `value`. */
     campaign(name: string, value: string, options?: LeaseOptions): Promise<Lock>;
     leader(name: string, options?: CallOptions): Promise<Leader | undefined>;
-    /** Yields the present leader, and then each time that it differs. */
+    /** Yields the current leader, and then every change of the leader. */
     observe(name: string, options?: CallOptions): AsyncIterableIterator<Leader | undefined>;
     /** Aborts the signals of locks, waits for the work of `withLock`, and then releases locks and leases. Ends watches and calls. */
     close(options: CloseOptions | undefined): Promise<void>;
-    /** Can be a listener, as in `process.once("SIGTERM", kv.close)`. */
+    /** Closes the client with the default timeout. It can be used as a listener, as in `process.once("SIGTERM", kv.close)`. */
     close(): Promise<void>;
 }
 

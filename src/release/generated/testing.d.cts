@@ -2,14 +2,17 @@
 /// <reference lib="es2022" />
 /// <reference lib="esnext.disposable" />
 interface ClusterOptions {
-    /** From 1 to 9. Default: 1. */
+    /** The number of members, from 1 to 9. Default: 1. */
     readonly members?: number | undefined;
     /** Further flags of `raftkv etcd`, for every member. */
     readonly flags?: readonly string[] | undefined;
-    /** Default: $RAFTKV_EXECUTABLE, or else the command of this package, which compiles itself on its first run. */
+    /**
+     * The path of the raftkv executable. Default: $RAFTKV_EXECUTABLE, or else this package's command, which compiles on
+     * its first run.
+     */
     readonly executable?: string | undefined;
 }
-/** A member is named by its index in `endpoints`. */
+/** A running test cluster. Its methods identify a member by its index in `endpoints`. */
 interface TestCluster extends AsyncDisposable {
     /** "127.0.0.1:PORT" of each member. A restart does not change it. */
     readonly endpoints: readonly string[];
