@@ -72,6 +72,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "client-core/budget.ts": "deadlines of calls over grpc-js",
   "client-core/channel.ts": "real sockets",
   "client-core/connection.ts": "backoff, and the first address",
+  "client-core/endpoint-picker.ts": "paces the dials of real connections",
   "client-core/endpoint.ts": "probes of real connections",
   "client-core/unary.ts": "deadlines of calls over grpc-js",
   "client-core/write-ids.ts": "draws the id of a client",
