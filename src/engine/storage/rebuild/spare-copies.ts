@@ -110,9 +110,11 @@ export class SpareCopies {
     const unindexed: string[] = [];
     for (const place of places) {
       const source = localSource(this.#fs, place);
-      for (const name of (await this.#fs.listDirectory(place.directory).catch(failed)) ?? []) {
-        if (isLogFile(name)) await this.#searchLog(source, name, wanted).catch(failed);
-        if (!isValueFile(name)) continue;
+      const names = (await this.#fs.listDirectory(place.directory).catch(failed)) ?? [];
+      // Readers wait for the search, and the held log can be long. Its newest files have the most values that are still in use.
+      for (const name of names.filter(isLogFile).toSorted().toReversed())
+        if (this.#missing(wanted).length > 0) await this.#searchLog(source, name, wanted).catch(failed);
+      for (const name of names.filter(isValueFile)) {
         if (name.endsWith(".keys")) keysFiles.unshift({ source, name });
         else if (withSegments.includes(place)) {
           const path = `${place.directory}/${name}`;
