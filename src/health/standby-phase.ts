@@ -3,16 +3,20 @@ import type { StandbyState } from "../net/wire/wire.ts";
 
 export const PHASES = ["loading", "following", "held", "fenced", "sealed", "open"] as const;
 
-export interface Phase {
-  readonly name: (typeof PHASES)[number];
-  /** Of "held". */
-  readonly reason?: string;
-  /** Of "sealed": when the fence was last seen. */
-  readonly atMs?: number;
-}
+export type Phase =
+  | { readonly name: "loading" }
+  | { readonly name: "following" }
+  /** `reason` is the message for the operator. It is empty if an agent of release 0.4 has held the standby. */
+  | { readonly name: "held"; readonly reason: string }
+  | { readonly name: "fenced" }
+  /** `atMs` is when the fence was last seen. */
+  | { readonly name: "sealed"; readonly atMs: number }
+  /** `isSourceLost` is true after a takeover with --source-is-lost, which may have lost writes. */
+  | { readonly name: "open"; readonly isSourceLost: boolean };
 
+/** Returns the phase that the stored notes describe. Release 0.4 can set the flags of several phases, so the first match wins. */
 export function phaseOf({ isOpen, loads, notes }: StandbyState): Phase {
-  if (isOpen) return { name: "open" };
+  if (isOpen) return { name: "open", isSourceLost: notes?.isSourceLost === true };
   if (notes === null || loads === 0) return { name: "loading" };
   if (notes.hasParted || notes.wasUnrelated) return { name: "held", reason: notes.heldBecause };
   if (notes.sealedMs > 0) return { name: "sealed", atMs: notes.sealedMs };

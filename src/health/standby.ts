@@ -27,8 +27,8 @@ export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
 
 /** Returns why the standby is held, with the commands that end that; null if it is not held. */
 export function holdReasonOf(state: StandbyState): string | null {
-  const { name, reason } = phaseOf(state);
-  return name === "held" ? reason || UNKNOWN_HOLD : null;
+  const phase = phaseOf(state);
+  return phase.name === "held" ? phase.reason || UNKNOWN_HOLD : null;
 }
 
 export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): string {

@@ -10,7 +10,8 @@ import { isNamed } from "../client-core/meaning.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { align } from "./alignment.ts";
 import { refusal, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
-import { Claim, notesOf } from "./claim.ts";
+import { Claim } from "./claim.ts";
+import { notesOf } from "./notes.ts";
 import { fenceOf } from "./rpc/fence.ts";
 import { isPassing, type Link } from "./rpc/link.ts";
 import type { FollowParts } from "./parts.ts";
@@ -65,7 +66,8 @@ export class Agent {
   async #tryToBegin(): Promise<void> {
     const parts = this.#parts;
     const { state } = await this.#standby.read();
-    const { source: followed, advertised, cost } = notesOf(state);
+    const { addresses: followed, advertised } = notesOf(state).source;
+    const { cost } = notesOf(state).agent;
     const isKnown = [...followed, ...advertised].some((address) => parts.source.addresses.includes(address));
     // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
     if (isKnown && state?.isOpen === true) return;
@@ -85,7 +87,7 @@ export class Agent {
     if (state !== null && state.loads > 0) await requireSource(parts, source, state, "elsewhere", "copy");
     if (state !== null) return;
     try {
-      const notes = { source: parts.source.addresses, sourceClusterId: source.clusterId };
+      const notes = { source: { addresses: parts.source.addresses, clusterId: source.clusterId } };
       this.#claim = await Claim.take(parts, this.#standby, null, notes);
     } catch (error) {
       if (isNamed(error, "notEmpty")) throw notEmpty("is not empty: it has keys, a history, leases or users");
@@ -119,7 +121,7 @@ export class Agent {
   async stop(): Promise<void> {
     this.#condition.end();
     const timer = this.#parts.clock.setTimer(STOP_MS, () => this.#standby[Symbol.dispose]());
-    const releasing = this.#claim?.release({ fault: '"raftkv follow run" was stopped' });
+    const releasing = this.#claim?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
     this.#source?.[Symbol.dispose]();
     await releasing;
     timer.cancel();
@@ -134,7 +136,7 @@ export class Agent {
       const isSlow = clock.nowMs() - askedMs > SILENCE_MS / 3;
       if (state === null || this.#condition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
-      const { isIdle, reportedMs } = notesOf(state);
+      const { isIdle, reportedMs } = notesOf(state).agent;
       this.#fence.state = state;
       if (phaseOf(state).name !== "sealed") this.#fence.isLifted = false;
       if (this.#fence.isLifted) {
@@ -196,18 +198,20 @@ export class Agent {
   /** Saves the fault, and what the claim has seen. Resolves to false if another agent has the standby. */
   async #report(claim: Claim, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
-    if (await claim.release({ fault })) return true;
+    if (await claim.release({ agent: { fault } })) return true;
     const now = await this.#standby.require();
     if (now.agent !== claim.agent) return false;
     const next = (this.#claim = await Claim.take(this.#parts, this.#standby, now));
-    const { name, reason = "" } = claim.phase;
+    const { phase } = claim;
     if (now.loads === claim.state.loads) {
-      next.note({ sourceRevision: claim.notes.sourceRevision });
-      if (name !== "sealed") next.observe(name === "held" ? { kind: "parted", reason } : { kind: "changed" });
+      next.note({ progress: { sourceRevision: claim.notes.progress.sourceRevision } });
+      if (phase.name === "held") next.observe({ kind: "parted", reason: phase.reason });
+      else if (phase.name !== "sealed") next.observe({ kind: "changed" });
     }
     // The source has given a key other numbers than the standby would.
-    if (isNamed(error, "misfit")) next.note({ differentRevision: now.revision, differentMember: "" });
-    await next.release({ fault, sessionFault: claim.notes.sessionFault });
+    if (isNamed(error, "misfit"))
+      next.note({ comparison: { differentRevision: now.revision, differentMember: "" } });
+    await next.release({ agent: { fault, sessionFault: claim.notes.agent.sessionFault } });
     return true;
   }
 }

@@ -24,7 +24,7 @@ interface Alignment {
 export async function align(connected: Connected): Promise<Alignment> {
   const { parts, source, claim } = connected;
   if (claim.state.loads === 0) return bySnapshot(connected, (session) => load(session, "first"));
-  const isMember = (address: string): boolean => claim.notes.advertised.includes(address);
+  const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
   // Another cluster beside the members is a mistake in SOURCE. In their place, it may be the restored source.
   const isBeside = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, claim.state, "elsewhere", isBeside ? "source" : "stranger");
@@ -37,7 +37,7 @@ export async function align(connected: Connected): Promise<Alignment> {
     throw hold(claim, "the source has come back empty");
   if (verdict === "parted") throw hold(claim, PARTED);
   if (verdict === "different") {
-    claim.note({ differentRevision: claim.state.revision, differentMember: source.address });
+    claim.note({ comparison: { differentRevision: claim.state.revision, differentMember: source.address } });
     throw hold(claim, `the source at ${source.address} has the same changes, but other keys`);
   }
   claim.saw(latest);
@@ -46,20 +46,20 @@ export async function align(connected: Connected): Promise<Alignment> {
 
 async function afterCompaction(connected: Connected): Promise<Alignment> {
   const { claim } = connected;
-  const { name, reason } = claim.phase;
-  if (name === "held") throw reason ? refusal(reason) : hold(claim, PARTED);
-  if (claim.notes.differentRevision > 0) throw keptData("a comparison has found a difference");
+  const { phase } = claim;
+  if (phase.name === "held") throw phase.reason ? refusal(phase.reason) : hold(claim, PARTED);
+  if (claim.notes.comparison.differentRevision > 0) throw keptData("a comparison has found a difference");
   return bySnapshot(connected, (session) => load(session, "compacted"));
 }
 
 async function continuing(connected: Connected): Promise<Alignment> {
   const { parts, source, claim } = connected;
-  const { position, revisionBytes } = claim.notes;
+  const { position, revisionBytes } = claim.notes.progress;
   const [own, now] = [claim.state.revision, await positionOf(source)];
   claim.observe({ kind: "continued" });
   // A standby that was held has forgotten its takeover.
   if ((await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId))) claim.observe({ kind: "fencing" });
-  claim.note({ source: parts.source.addresses });
+  claim.note({ source: { addresses: parts.source.addresses } });
   if (claim.phase.name === "following" && !hasSameLeader(position, now)) doubtUsers(connected);
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
   if (bytes > parts.source.budget.allowance.backlogBytes) return bySnapshot(connected, catchUp);
@@ -71,7 +71,7 @@ async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignmen
   const waitMs = await snapshotWaitMs(connected, "keys");
   if (waitMs <= 0) return { start: await latestRevision(connected.source), prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
-  const { sessionFault } = connected.claim.notes;
+  const { sessionFault } = connected.claim.notes.agent;
   throw new RaftKvError(
     "unavailable",
     sessionFault ? `${wait}. The last attempt has ended with: ${sessionFault}` : wait,

@@ -1,17 +1,18 @@
 /** The right to change a standby. It ends with the next claim, and with the first step that fails: that one may still arrive. */
 import { Condition } from "../backup/agent/condition.ts";
-import { defined } from "../base/assert.ts";
+import { assert, defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { isNamed } from "../client-core/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
-import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
+import type { StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../client-core/rpcs.ts";
 import { CALL_MS, LONG_CALL_MS, type Link } from "./rpc/link.ts";
 import type { FollowParts } from "./parts.ts";
-import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase, type PhaseNotes } from "./phase.ts";
+import { notesOf, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
+import { nextPhase, type Observation, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
 const TAKE_STEP = rpc("raft.Standby", "TakeStep");
@@ -23,8 +24,6 @@ const SEIZE_ATTEMPTS = 10;
 const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
-type Facts = Omit<StandbyNotes, keyof PhaseNotes | "cost">;
-type Notes = Partial<Facts>;
 
 /** A claim with a connection to the source. */
 export interface Connected<C = Claim> {
@@ -36,21 +35,15 @@ export interface Connected<C = Claim> {
 /** For what only looks. */
 export type Looking = Connected<Pick<Claim, "state" | "notes">>;
 
-export function notesOf(state: StandbyState | null): StandbyNotes {
-  return state?.notes ?? codecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
-}
-
 export class Claim implements Disposable {
   readonly standby: StandbyClient;
   readonly agent: number;
-  /** The next step saves them. */
-  notes: Facts = notesOf(null);
   /** Why the claim has ended; null: it holds. */
   failure: RaftKvError | null = null;
   readonly #parts: FollowParts;
   readonly #reports: Condition;
   #state: StandbyState | null = null;
-  #phase: Phase = { name: "loading" };
+  #notes: Notes = notesOf(null);
   /** What the standby's time of day is ahead of the clock. */
   #offsetMs = 0;
   #lastStep: Promise<unknown> = Promise.resolve();
@@ -67,16 +60,15 @@ export class Claim implements Disposable {
     parts: FollowParts,
     standby: StandbyClient,
     former: StandbyState | null,
-    notes: Notes = {},
+    update: NotesUpdate = {},
   ): Promise<Claim> {
     const claim = new Claim(parts, standby);
     await claim.step({ action: "claim", formerAgent: former?.agent ?? 0 });
-    const saved = notesOf(claim.state);
-    claim.notes = saved;
-    claim.#phase = phaseOf(claim.state);
-    // Members of release 0.4 do not return it.
-    if (saved.cost) parts.source.budget.resume(saved.cost, Math.max(0, claim.timeMs - saved.reportedMs));
-    await claim.save({ isIdle: false, ...notes }, { kind: "loadGivenUp" });
+    claim.#notes = notesOf(claim.state);
+    const { cost, reportedMs } = claim.notes.agent;
+    if (cost) parts.source.budget.resume(cost, Math.max(0, claim.timeMs - reportedMs));
+    claim.note({ agent: { isIdle: false } });
+    await claim.save(update, { kind: "loadGivenUp" });
     void claim.#keepReporting().catch(nullIfExpected);
     return claim;
   }
@@ -93,9 +85,13 @@ export class Claim implements Disposable {
     }
   }
 
-  /** The next step saves it. */
+  /** The current notes, including changes that only the next step will store. */
+  get notes(): Notes {
+    return this.#notes;
+  }
+
   get phase(): Phase {
-    return this.#phase;
+    return this.#notes.phase;
   }
 
   /** After the last step. */
@@ -108,22 +104,22 @@ export class Claim implements Disposable {
     return Math.floor(this.#parts.clock.nowMs() + this.#offsetMs);
   }
 
-  note(notes: Notes): void {
-    this.notes = { ...this.notes, ...notes };
+  note(update: NotesUpdate): void {
+    this.#notes = updatedNotes(this.#notes, update);
   }
 
   observe(observation: Observation | undefined): void {
-    if (observation) this.#phase = nextPhase(this.#phase, observation);
+    if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
   }
 
   /** Notes that the source has this revision. */
   saw(sourceRevision: Revision): void {
-    if (sourceRevision > this.notes.sourceRevision) this.note({ sourceRevision });
+    if (sourceRevision > this.notes.progress.sourceRevision) this.note({ progress: { sourceRevision } });
     if (sourceRevision > this.state.revision) this.observe({ kind: "changed" });
   }
 
-  save(notes: Notes = {}, observation?: Observation): Promise<void> {
-    this.note(notes);
+  save(update: NotesUpdate = {}, observation?: Observation): Promise<void> {
+    this.note(update);
     this.observe(observation);
     return this.step({});
   }
@@ -141,7 +137,15 @@ export class Claim implements Disposable {
   }
 
   /** Takes a step after those before. `outcome` and `observation` count only together with it. Rejects with RaftKvError. */
-  step(step: Step, outcome: Notes = {}, observation?: Observation): Promise<void> {
+  step(step: Step, outcome: NotesUpdate = {}, observation?: Observation): Promise<void> {
+    assert(
+      (step.action === "load") === (observation?.kind === "loaded"),
+      "a load and its phase are stored together",
+    );
+    assert(
+      (step.action === "open") === (observation?.kind === "opened"),
+      "an opening and its phase are stored together",
+    );
     const taken = this.#lastStep.then(() => this.#take(step, outcome, observation));
     this.#lastStep = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
     return taken;
@@ -162,9 +166,13 @@ export class Claim implements Disposable {
   }
 
   /** Lets another agent step in at once. Resolves to whether the notes were saved. */
-  async release(notes: Notes = {}, observation: Observation = { kind: "loadGivenUp" }): Promise<boolean> {
+  async release(
+    update: NotesUpdate = {},
+    observation: Observation = { kind: "loadGivenUp" },
+  ): Promise<boolean> {
     this.#reports.end();
-    const saving = this.save({ ...notes, isIdle: true }, observation);
+    this.note(update);
+    const saving = this.save({ agent: { isIdle: true } }, observation);
     this.#lastStep = this.#lastStep.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfExpected)) !== null;
   }
@@ -174,15 +182,16 @@ export class Claim implements Disposable {
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
-  async #take(step: Step, outcome: Notes, observation: Observation | undefined): Promise<void> {
+  async #take(step: Step, outcome: NotesUpdate, observation: Observation | undefined): Promise<void> {
     if (this.failure !== null) throw this.failure;
     const { agent, standby } = this;
     const { clock, patienceMs, source } = this.#parts;
-    const phase = phaseNotes(observation ? nextPhase(this.#phase, observation) : this.#phase);
+    const phase = observation ? nextPhase(this.phase, observation) : this.phase;
     // A claim keeps the former notes.
     const cost = step.action === "claim" ? null : source.budget.save();
+    const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = codecOf("raft.StandbyNotes")
-      .encode({ ...this.notes, ...outcome, ...phase, cost, reportedMs: this.timeMs })
+      .encode({ ...stored, cost, reportedMs: this.timeMs })
       .toString("base64");
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {

@@ -32,9 +32,9 @@ interface ChangedKey {
 export async function continuationOf(source: Link, claim: Claim): Promise<Continuation> {
   const { standby, state, notes } = claim;
   const latest = await latestRevision(source);
-  if (source.clusterId !== notes.sourceClusterId || latest < state.revision) return "parted";
+  if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
   const now = await positionOf(source);
-  const isSuspect = claim.phase.name === "held" || !hasSameLeader(notes.position, now);
+  const isSuspect = claim.phase.name === "held" || !hasSameLeader(notes.progress.position, now);
   const overlap = await overlapOf(source, claim, OVERLAP_MS[isSuspect ? "otherLeader" : "sameLeader"]);
   if (overlap === "differs") return "parted";
   const comparison = new Comparison(source, standby);
@@ -44,7 +44,8 @@ export async function continuationOf(source: Link, claim: Claim): Promise<Contin
     return overlap === "short" ? "parted" : "different";
   } catch (error) {
     if (!isCompacted(error)) throw error;
-    const hasGoneBack = now.index - latest < notes.surplusEntries || now.term < (notes.position?.term ?? 0);
+    const hasGoneBack =
+      now.index - latest < notes.progress.surplusEntries || now.term < (notes.progress.position?.term ?? 0);
     return hasGoneBack ? "parted" : "compacted";
   }
 }

@@ -4,6 +4,7 @@ import { countKeys, latestRevision, refusal } from "./rpc/calls.ts";
 import { Claim, type Connected } from "./claim.ts";
 import { kinshipOf } from "./kinship.ts";
 import { advertisedAddresses } from "./members.ts";
+import type { NotesUpdate } from "./notes.ts";
 import type { FollowParts } from "./parts.ts";
 import { phaseOf } from "./phase.ts";
 import { hasSameLeader, positionOf } from "./rpc/position.ts";
@@ -46,7 +47,7 @@ export async function catchUp(session: Session): Promise<void> {
   if (snapshot.compactedRevision > claim.state.revision)
     throw session.source.failure("it has just compacted revisions that the standby lacks");
   for await (const batch of snapshot.changesAfter(claim.state.revision)) await session.copy(batch);
-  claim.note({ position, revisionBytes: 0 });
+  claim.note({ progress: { position, revisionBytes: 0 } });
   parts.source.budget.snapshotUsed();
 }
 
@@ -58,34 +59,37 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
   const usersMark = (await usersMarkOf(connected)) ?? "";
   const advertised = await advertisedAddresses(source);
   await using snapshot = await SourceSnapshot.download(connected);
-  const keepsUsers = (await checksNoRights(connected)) || (claim.notes.hasFrozenUsers && reason !== "asked");
+  const keepsUsers = (await checksNoRights(connected)) || (claim.notes.users.isFrozen && reason !== "asked");
   const kinship = reason === "compacted" ? await kinshipOf(snapshot, claim) : "kin";
-  if (kinship === "unproven" && !hasSameLeader(claim.notes.position, position)) throw hold(claim, UNPROVEN);
+  if (kinship === "unproven" && !hasSameLeader(claim.notes.progress.position, position))
+    throw hold(claim, UNPROVEN);
   if (kinship === "other")
     throw hold(claim, "the source does not continue the standby: it has lost writes, or is another cluster");
   parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
-  await claim.save({ loadReason, fault: "" }, { kind: "loadBegun" });
+  await claim.save({ load: { reason: loadReason }, agent: { fault: "" } }, { kind: "loadBegun" });
   const { users, usersDigest } = await snapshot.users();
   const staged = await claim.stage(snapshot.items());
   const { revision, compactedRevision } = snapshot;
-  const unproven = { equalMs: 0, equalRevision: 0, differentRevision: 0, compareByMs: 0 };
-  const origin = {
-    source: parts.source.addresses,
-    advertised,
-    position,
-    sourceClusterId: source.clusterId,
-    sourceRevision: revision,
-    surplusEntries: position.index - position.revision,
-    formerRevision: Math.max(claim.notes.formerRevision, claim.notes.sourceRevision),
+  const { notes } = claim;
+  const outcome: NotesUpdate = {
+    source: { addresses: parts.source.addresses, clusterId: source.clusterId, advertised },
+    progress: {
+      sourceRevision: revision,
+      currentMs,
+      position,
+      surplusEntries: position.index - position.revision,
+    },
+    load: { formerRevision: Math.max(notes.load.formerRevision, notes.progress.sourceRevision) },
+    comparison: { equalMs: 0, equalRevision: 0, differentRevision: 0, deadlineMs: 0 },
+    users: keepsUsers
+      ? { isAwaited: usersDigest !== notes.users.digest }
+      : { digest: usersDigest, mark: usersMark, isFrozen: false, isAwaited: false },
   };
-  const ofUsers = keepsUsers
-    ? { awaitsUsers: usersDigest !== claim.notes.usersDigest }
-    : { usersDigest, usersMark, hasFrozenUsers: false, awaitsUsers: false };
   await claim.step(
     { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
-    { ...unproven, ...origin, ...ofUsers, currentMs },
+    outcome,
     { kind: "loaded" },
   );
   parts.source.budget.snapshotUsed();

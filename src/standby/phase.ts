@@ -8,8 +8,8 @@
  *   sealed     it has all of the fenced source: its cluster id, revision, users and members are those in the notes
  *   open       it has taken over
  */
+import { assert } from "../base/assert.ts";
 import { phaseOf, type Phase } from "../health/standby-phase.ts";
-import type { StandbyNotes } from "../net/wire/wire.ts";
 
 export { phaseOf, type Phase };
 
@@ -18,7 +18,8 @@ export type Observation =
   /** The source has the standby's history. */
   | { readonly kind: "continued" }
   | { readonly kind: "parted"; readonly reason: string }
-  | { readonly kind: "fencing" | "unfenced" | "opened" }
+  | { readonly kind: "fencing" | "unfenced" }
+  | { readonly kind: "opened"; readonly isSourceLost: boolean }
   /** The fence stands, and the standby has everything. */
   | { readonly kind: "copied"; readonly atMs: number }
   /** The source may have something that the standby lacks. */
@@ -41,28 +42,29 @@ const TRANSITIONS: Record<Phase["name"], Partial<Record<Observation["kind"], Pha
   open: {},
 };
 
-export function nextPhase(phase: Phase, { kind, ...details }: Observation): Phase {
-  const name = TRANSITIONS[phase.name][kind];
-  return name === undefined ? phase : { name, ...details };
+export function nextPhase(phase: Phase, observation: Observation): Phase {
+  const name = TRANSITIONS[phase.name][observation.kind];
+  if (name === undefined) return phase;
+  if (name === "held") {
+    assert(observation.kind === "parted", "only a diverged source holds a standby");
+    return { name, reason: observation.reason };
+  }
+  if (name === "sealed") {
+    assert(observation.kind === "copied", "only a complete copy seals a standby");
+    return { name, atMs: observation.atMs };
+  }
+  if (name === "open") {
+    assert(observation.kind === "opened", "only a takeover opens a standby");
+    const { isSourceLost } = observation;
+    assert(
+      isSourceLost || phase.name === "sealed",
+      "a standby opens only if it is sealed, or its source is lost",
+    );
+    return { name, isSourceLost };
+  }
+  return { name };
 }
 
 export function isTakingOver({ name }: Phase): boolean {
   return name === "fenced" || name === "sealed";
-}
-
-/** The fields in which every release saves the phase. */
-export type PhaseNotes = Pick<
-  StandbyNotes,
-  "isLoading" | "hasParted" | "wasUnrelated" | "heldBecause" | "isTakingOver" | "sealedMs"
->;
-
-export function phaseNotes(phase: Phase): PhaseNotes {
-  return {
-    isLoading: phase.name === "loading",
-    hasParted: phase.name === "held",
-    wasUnrelated: phase.name === "held",
-    heldBecause: phase.reason ?? "",
-    isTakingOver: isTakingOver(phase),
-    sealedMs: phase.atMs ?? 0,
-  };
 }

@@ -65,7 +65,7 @@ export class Session implements Connected {
       await Promise.race(tasks);
     } catch (error) {
       this.#doubtsUsers ||= expectedError(error).code === "permissionDenied";
-      this.claim.note({ sessionFault: expectedError(error).message });
+      this.claim.note({ agent: { sessionFault: expectedError(error).message } });
       throw error;
     } finally {
       this.#condition.end();
@@ -138,7 +138,7 @@ export class Session implements Connected {
     } catch (error) {
       // The next session then finds the standby far behind.
       if (isTooLarge(error))
-        this.claim.note({ revisionBytes: (this.#guard.revisionBytes = MAX_MESSAGE_BYTES) });
+        this.claim.note({ progress: { revisionBytes: (this.#guard.revisionBytes = MAX_MESSAGE_BYTES) } });
       throw error;
     }
   }
@@ -173,12 +173,12 @@ export class Session implements Connected {
   async #drain(): Promise<void> {
     const { claim } = this;
     if (this.#backlog.steps === 0 || this.#received <= claim.state.revision) return;
-    if (this.#doubtsUsers || claim.notes.awaitsUsers) {
+    if (this.#doubtsUsers || claim.notes.users.isAwaited) {
       if (!(await checksRights(claim.standby))) return;
       // An agent of release 0.5 ends the wait only after a snapshot.
       doubtUsers(this);
       // In a step of its own, because members serve the revisions of a step before they have its notes.
-      await claim.save({ awaitsUsers: true });
+      await claim.save({ users: { isAwaited: true } });
     }
     while (this.#backlog.steps > 0) await this.copy(this.#backlog.take());
   }
@@ -195,14 +195,15 @@ export class Session implements Connected {
       seen.push({ currentMs: timeMs, position: now });
       const isCurrent = await this.reaches(now.revision, MEASURE_MS);
       const count = seen.findLastIndex(({ position }) => position.revision <= claim.state.revision) + 1;
-      claim.note({ ...seen.splice(0, count).at(-1) });
+      claim.note({ progress: { ...seen.splice(0, count).at(-1) } });
       if (isCurrent) this.parts.source.budget.caughtUp();
       await claim.save({
-        lagMs: Math.max(0, claim.timeMs - claim.notes.currentMs),
-        surplusEntries: now.index - now.revision,
-        revisionBytes: Math.ceil(this.#guard.revisionBytes),
-        fault: "",
-        sessionFault: "",
+        progress: {
+          lagMs: Math.max(0, claim.timeMs - claim.notes.progress.currentMs),
+          surplusEntries: now.index - now.revision,
+          revisionBytes: Math.ceil(this.#guard.revisionBytes),
+        },
+        agent: { fault: "", sessionFault: "" },
       });
       if (isCurrent) await this.pause(MEASURE_MS);
     }

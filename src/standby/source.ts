@@ -8,7 +8,7 @@ import { ofMajority } from "../net/meant-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../client-core/rpcs.ts";
 import { latestRevision, refusal } from "./rpc/calls.ts";
-import { notesOf } from "./claim.ts";
+import { notesOf } from "./notes.ts";
 import { isPassing, Link, type Side } from "./rpc/link.ts";
 import { advertisedAddresses, answererAt } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
@@ -38,7 +38,7 @@ export function sourceSideOf(
   state: StandbyState,
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
 ): Side {
-  const { sourceClusterId: clusterId, advertised: addresses } = notesOf(state);
+  const { clusterId, advertised: addresses } = notesOf(state).source;
   return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
 }
 
@@ -109,10 +109,10 @@ type Identity = "source" | "stranger" | "copy" | "elsewhere";
 
 /** Rejects with SideError. */
 async function identityOf(parts: FollowParts, link: Link, state: StandbyState): Promise<Identity> {
-  const { sourceClusterId, source, advertised } = notesOf(state);
+  const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
     (await Promise.all(addresses.map(parts.probePort))).includes("open");
-  if (link.clusterId !== sourceClusterId) return "stranger";
+  if (link.clusterId !== clusterId) return "stranger";
   if (advertised.includes(link.address)) return "source";
   if (!(await advertisedAddresses(link)).some((address) => advertised.includes(address))) {
     const former = advertised.filter((address) => !parts.standby.addresses.includes(address));
@@ -131,7 +131,7 @@ export async function requireSource(
 ): Promise<void> {
   const identity = await identityOf(parts, link, state);
   if (identity === "source" || tolerated.includes(identity)) return;
-  const { source, advertised } = notesOf(state);
+  const { addresses: source, advertised } = notesOf(state).source;
   const advice = 'Check SOURCE, or replace the standby\'s data with "raftkv follow run --reload"';
   throw refusal(
     {
@@ -144,18 +144,20 @@ export async function requireSource(
 
 /** Resolves to a text if the source of a standby that has taken over runs again; otherwise to null. */
 export async function runningSource(side: Side, state: StandbyState): Promise<string | null> {
-  const { sourceClusterId, source, advertised } = notesOf(state);
+  const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const addresses = [...new Set([...source, ...advertised])];
   const answerers = await Promise.all(addresses.map((address) => answererAt(side, address, "call")));
-  const running = addresses.filter((_, at) => answerers[at]?.clusterId === sourceClusterId);
+  const running = addresses.filter((_, at) => answerers[at]?.clusterId === clusterId);
   return runningSourceText(state, running);
 }
 
 /** `running`: the addresses that answer with the cluster id of the source. Returns null if there are none. */
 export function runningSourceText(state: StandbyState, running: readonly string[]): string | null {
-  const harm = notesOf(state).isSourceLost
-    ? "take writes"
-    : "renew leases that have ended here, and serve old keys";
+  const phase = phaseOf(state);
+  const harm =
+    phase.name === "open" && phase.isSourceLost
+      ? "take writes"
+      : "renew leases that have ended here, and serve old keys";
   return running.length === 0
     ? null
     : `its former source runs again at ${running.join(", ")}, and can ${harm}: stop it`;

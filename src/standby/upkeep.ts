@@ -71,7 +71,7 @@ export function keepUsers(session: Session): Promise<void> {
 export function keepMembers(session: Session): Promise<void> {
   const { source, claim } = session;
   return repeat(session, USERS_MS, async () => {
-    claim.note({ advertised: await advertisedAddresses(source) });
+    claim.note({ source: { advertised: await advertisedAddresses(source) } });
     if (source.isRaftKv) await readLimits(session.parts.source, source);
   });
 }
@@ -89,9 +89,10 @@ export function keepFence(session: Session): Promise<void> {
 export async function keepComparing(session: Session): Promise<void> {
   const { claim, parts } = session;
   const { compareEveryMs } = parts;
-  let waitMs = Math.min(compareEveryMs, claim.notes.equalMs + compareEveryMs - claim.timeMs);
+  let waitMs = Math.min(compareEveryMs, claim.notes.comparison.equalMs + compareEveryMs - claim.timeMs);
   for (; ; waitMs = compareEveryMs) {
-    if (waitMs > 0) claim.note({ compareByMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) });
+    if (waitMs > 0)
+      claim.note({ comparison: { deadlineMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) } });
     await session.pause(Math.max(0, waitMs));
     await compare(session);
   }
@@ -109,8 +110,9 @@ export async function compare(session: Session): Promise<void> {
       await comparison.advance(revision);
       // A comparison that begins again and again earns no more time.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
-      const dueMs = claim.notes.equalMs === 0 ? equalMs : claim.notes.equalMs + session.parts.compareEveryMs;
-      claim.note({ compareByMs: Math.max(claim.notes.compareByMs, Math.ceil(dueMs) + 2 * allowedMs) });
+      const last = claim.notes.comparison;
+      const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
+      claim.note({ comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) } });
     } catch (error) {
       if (!isCompacted(error)) throw error;
       await session.reaches(revision + 1);
@@ -118,15 +120,19 @@ export async function compare(session: Session): Promise<void> {
     }
   }
   const key = comparison.differentKey;
-  if (key !== null)
+  if (key !== null) {
     log.error("the standby differs from the source", {
       revision,
       key: key.toString(),
       member: source.address,
     });
-  else log[claim.notes.equalMs === 0 ? "info" : "debug"]("the standby equals the source", { revision });
-  if (key !== null) return claim.save({ differentRevision: revision, differentMember: source.address });
+    return claim.save({ comparison: { differentRevision: revision, differentMember: source.address } });
+  }
+  const isFirst = claim.notes.comparison.equalMs === 0;
+  log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
   // Another member of the source may still differ.
-  const isResolved = claim.notes.differentMember === source.address;
-  await claim.save({ equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) });
+  const isResolved = claim.notes.comparison.differentMember === source.address;
+  await claim.save({
+    comparison: { equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) },
+  });
 }

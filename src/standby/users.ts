@@ -40,7 +40,7 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = false): 
   if (revision !== null) {
     // Disabling authentication changes the revision, but enabling it does not.
     const isEnabled =
-      claim.notes.usersMark.endsWith(`true ${revision}`) ||
+      claim.notes.users.mark.endsWith(`true ${revision}`) ||
       (revision > NEVER_CHANGED && (await asksForLogin(source)));
     return `${isEnabled} ${revision}`;
   }
@@ -54,20 +54,20 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = false): 
 
 /** Resolves to whether the source is known to have users that the standby is still to get. */
 export async function lacksUsers(connected: Looking): Promise<boolean> {
-  const { usersMark, hasFrozenUsers } = connected.claim.notes;
-  return !hasFrozenUsers && ((await usersMarkOf(connected, true)) ?? usersMark) !== usersMark;
+  const { mark, isFrozen } = connected.claim.notes.users;
+  return !isFrozen && ((await usersMarkOf(connected, true)) ?? mark) !== mark;
 }
 
 /** A source that was rolled back can reach the same mark with other users, unless it has never had any. */
 export function doubtUsers({ claim }: Connected): void {
-  const { usersMark } = claim.notes;
+  const { mark: usersMark } = claim.notes.users;
   if (usersMark !== `false ${NEVER_CHANGED}` && !usersMark.startsWith(DOUBTED))
-    claim.note({ usersMark: DOUBTED + usersMark });
+    claim.note({ users: { mark: DOUBTED + usersMark } });
 }
 
 /** etcd serves anonymous reads only without authentication, and then its users do not count. */
 function isOpenToAll({ source, claim }: Connected): boolean {
-  return !source.isRaftKv && source.isAnonymous && !claim.notes.usersMark.includes("true");
+  return !source.isRaftKv && source.isAnonymous && !claim.notes.users.mark.includes("true");
 }
 
 /** Returns the least time between two calls of `hasCurrentUsers`. */
@@ -84,13 +84,13 @@ export async function hasCurrentUsers(connected: Connected): Promise<boolean> {
     await latestRevision(connected.source);
     if (connected.source.isAnonymous) return true;
   }
-  if (connected.claim.notes.awaitsUsers || connected.claim.notes.hasFrozenUsers) return false;
+  if (connected.claim.notes.users.isAwaited || connected.claim.notes.users.isFrozen) return false;
   const mark = await usersMarkOf(connected);
   return !(await showsChange(connected, mark));
 }
 
 async function showsChange({ source, claim }: Connected, mark: string | null): Promise<boolean> {
-  const copiedMark = claim.notes.usersMark.replace(DOUBTED, "");
+  const copiedMark = claim.notes.users.mark.replace(DOUBTED, "");
   if (mark !== null) return mark !== copiedMark;
   const isEnabled = await asksForLogin(source);
   // A mark that can no longer be read may hide a change.
@@ -106,14 +106,15 @@ export type Effort = "quick" | "thorough" | "final";
  */
 export async function copyUsers(connected: Connected, effort: Effort): Promise<void> {
   const { source, claim } = connected;
-  if (claim.notes.hasFrozenUsers) return;
+  if (claim.notes.users.isFrozen) return;
   const hadUsers = await hasUsers(claim.standby);
   const usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
   const awaitsUsers =
-    (usersMark === null && claim.notes.awaitsUsers) || (await showsChange(connected, usersMark));
+    (usersMark === null && claim.notes.users.isAwaited) || (await showsChange(connected, usersMark));
   // First, because the download may fail.
-  if (awaitsUsers || claim.notes.awaitsUsers) await claim.save({ awaitsUsers }, { kind: "changed" });
-  if (usersMark === claim.notes.usersMark) return;
+  if (awaitsUsers || claim.notes.users.isAwaited)
+    await claim.save({ users: { isAwaited: awaitsUsers } }, { kind: "changed" });
+  if (usersMark === claim.notes.users.mark) return;
   const isDue = awaitsUsers || effort === "final" || (hadUsers && effort === "thorough");
   if (usersMark === null && !isDue) return;
   if (usersMark !== null && claim.phase.name === "sealed") await claim.save({}, { kind: "changed" });
@@ -146,13 +147,13 @@ export async function copyUsersFrom(
 ): Promise<void> {
   const { parts, claim } = connected;
   const { users, usersDigest } = await snapshot.users();
-  if (usersDigest === claim.notes.usersDigest) {
-    await claim.save({ usersMark, awaitsUsers: false });
-  } else if (claim.notes.hasFrozenUsers || (await checksNoRights(connected))) {
-    await claim.save({ hasFrozenUsers: true });
+  if (usersDigest === claim.notes.users.digest) {
+    await claim.save({ users: { mark: usersMark, isAwaited: false } });
+  } else if (claim.notes.users.isFrozen || (await checksNoRights(connected))) {
+    await claim.save({ users: { isFrozen: true } });
     parts.log.warn(FROZEN_USERS);
   } else {
-    await claim.step({ users }, { usersMark, usersDigest, awaitsUsers: false });
+    await claim.step({ users }, { users: { mark: usersMark, digest: usersDigest, isAwaited: false } });
     parts.log.info("the users and roles of the source are copied");
   }
 }
@@ -183,12 +184,12 @@ export async function endFence(connected: Connected): Promise<void> {
   if (!isTakingOver(claim.phase)) return;
   await claim.save({}, { kind: "changed" });
   const isSuspect = (await fenceSuspendsRights(connected, claim.standby)) && !(await hasSameUsers(connected));
-  await claim.save(isSuspect ? { hasFrozenUsers: true } : {}, { kind: "unfenced" });
+  await claim.save(isSuspect ? { users: { isFrozen: true } } : {}, { kind: "unfenced" });
 }
 
 /** Resolves to false also if only a snapshot would tell, and the budget has none. */
 async function hasSameUsers(connected: Connected): Promise<boolean> {
-  const { usersMark, usersDigest } = connected.claim.notes;
+  const { mark: usersMark, digest: usersDigest } = connected.claim.notes.users;
   const mark = await usersMarkOf(connected, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
   if ((await snapshotWaitMs(connected, "users")) > 0) return false;

@@ -2,11 +2,11 @@ import { expect, test } from "bun:test";
 import { lagMsOf, standbyProblems } from "../../src/health/standby.ts";
 import type { StandbyNotes } from "../../src/net/wire/wire.ts";
 import { standbyEvents } from "../../src/server/recording/standby.ts";
-import { notesOf } from "../../src/standby/claim.ts";
+import { storedNotesOf } from "../../src/standby/notes.ts";
 
 function stateAt(timeMs: number, changed: Partial<StandbyNotes> = {}, loads = 1) {
   const notes = {
-    ...notesOf(null),
+    ...storedNotesOf(null),
     currentMs: 1000,
     lagMs: 20,
     reportedMs: 1020,

@@ -144,7 +144,7 @@ test.each([
   after({ common: "a=1" }, async (pair) => {
     const address = isBeside ? lookalikeOf(pair.source) : pair.source.machines[0].address;
     const outcome = await ask(pair, async ({ parts, claim }) => {
-      await claim.save({ sourceClusterId: "other" });
+      await claim.save({ source: { clusterId: "other" } });
       using source = await connectSource(withSource(parts, address).source, parts.clock);
       return await align({ parts, source, claim }).catch((error) => [error.message, claim.phase.name]);
     });

@@ -19,7 +19,7 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
         return result;
       };
       using taken = await Claim.take(parts, standby, former);
-      return taken.notes.isIdle;
+      return taken.notes.agent.isIdle;
     });
     expect(answer).toBe(false);
   }));

@@ -11,8 +11,8 @@ const HIDDEN = { common: PAGE, lost: "x=1 z=1", later: "x=2 z=1 compact" };
 
 /** Makes the standby remember a term that is so much higher. */
 function shiftTerm({ claim }: Connected, by: number): void {
-  const { position } = claim.notes;
-  claim.note({ position: position && { ...position, term: position.term + by, index: 0 } });
+  const { position } = claim.notes.progress;
+  claim.note({ progress: { position: position && { ...position, term: position.term + by, index: 0 } } });
 }
 
 /** Fails the reads of single keys, or those of pages. */
@@ -26,7 +26,7 @@ longTest.each<[string, History, string, ((connected: Connected) => void) | null]
   ["the same history", { common: "a=1 b=1 -a" }, "continued", null],
   ["no changes at all", { common: "" }, "continued", null],
   ["later changes", { common: puts("a", 70), later: "a69=2 -a68" }, "continued", null],
-  ["another id", { common: "a=1" }, "parted", ({ claim }) => claim.note({ sourceClusterId: "other" })],
+  ["another id", { common: "a=1" }, "parted", ({ claim }) => claim.note({ source: { clusterId: "other" } })],
   ["fewer revisions", { common: "a=1", lost: "b=1" }, "parted", null],
   ["another last revision", { common: puts("a", 70), lost: "z=1", later: "z=2" }, "parted", null],
   ["a lost deletion", { common: `z=1 ${puts("a", 70)}`, lost: "-z", later: "y=1" }, "parted", null],
@@ -67,7 +67,7 @@ longTest.each<[string, History, string, ((connected: Connected) => void) | null]
     "a later compaction, and a shorter log",
     COMPACTED,
     "parted",
-    ({ claim }) => claim.note({ surplusEntries: 1000 }),
+    ({ claim }) => claim.note({ progress: { surplusEntries: 1000 } }),
   ],
   ["a later compaction, and a lower term", COMPACTED, "parted", (each) => shiftTerm(each, 1)],
   ["failing reads of changes", { common: "a=1" }, "down", (each) => failReads(each, false)],

@@ -2,7 +2,7 @@
 import { expect } from "bun:test";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { systemClock } from "../../src/net/system-clock.ts";
-import { notesOf } from "../../src/standby/claim.ts";
+import { notesOf } from "../../src/standby/notes.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
@@ -76,11 +76,11 @@ longTest(
     const callsByAttempt = new Map<number, number | undefined>();
     await waitFor("six refused attempts", async () => {
       const state = await client.require();
-      const { fault, cost, isIdle } = notesOf(state);
+      const { fault, cost, isIdle } = notesOf(state).agent;
       if (isIdle && /space|full/.test(fault)) callsByAttempt.set(state.agent, cost?.calls);
       return callsByAttempt.size >= 6;
     });
     expect(new Set(callsByAttempt.values()).size).toBe(1);
-    expect(notesOf(await client.require()).cost?.snapshots).toBe(1);
+    expect(notesOf(await client.require()).agent.cost?.snapshots).toBe(1);
   },
 );

@@ -1,29 +1,26 @@
 import { expect, test } from "bun:test";
 import type { StandbyNotes, StandbyState } from "../../src/net/wire/wire.ts";
-import { notesOf } from "../../src/standby/claim.ts";
-import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase } from "../../src/standby/phase.ts";
+import { notesOf, storedNotesOf, toStoredNotes } from "../../src/standby/notes.ts";
+import { nextPhase, phaseOf, type Observation, type Phase } from "../../src/standby/phase.ts";
 
 const HELD: Phase = { name: "held", reason: "restored" };
 const SEALED: Phase = { name: "sealed", atMs: 5 };
 const PHASES: Phase[] = [{ name: "loading" }, { name: "following" }, HELD, { name: "fenced" }, SEALED];
-const PLAIN = [
-  "loadBegun",
-  "loadGivenUp",
-  "loaded",
-  "continued",
-  "fencing",
-  "unfenced",
-  "opened",
-  "changed",
-] as const;
+const PLAIN = ["loadBegun", "loadGivenUp", "loaded", "continued", "fencing", "unfenced"] as const;
 const OBSERVATIONS: Observation[] = [
   ...PLAIN.map((kind) => ({ kind })),
+  { kind: "opened", isSourceLost: true },
+  { kind: "changed" },
   { kind: "parted", reason: "empty" },
   { kind: "copied", atMs: 9 },
 ];
 
 function stateWith(notes: Partial<StandbyNotes>, fields: Partial<StandbyState> = {}): StandbyState {
-  return { isOpen: false, loads: 1, notes: { ...notesOf(null), ...notes }, ...fields } as StandbyState;
+  return { isOpen: false, loads: 1, notes: { ...storedNotesOf(null), ...notes }, ...fields } as StandbyState;
+}
+
+function phaseNotes(phase: Phase): StandbyNotes {
+  return toStoredNotes({ ...notesOf(null), phase });
 }
 
 function exitsOf(phase: Phase): readonly string[] {
@@ -63,9 +60,27 @@ test("Y5: each doubt breaks the seal, and a new claim or connection does not", (
     sealedMs: 0,
     isTakingOver: true,
   });
-  expect(nextPhase(SEALED, { kind: "copied", atMs: 9 }).atMs).toBe(9);
+  expect(nextPhase(SEALED, { kind: "copied", atMs: 9 })).toEqual({ name: "sealed", atMs: 9 });
+});
+
+test.each(PHASES.slice(1, -1))(
+  "Y5: opening a standby that is $name is a bug, unless its source is lost",
+  (phase) => {
+    expect(() => nextPhase(phase, { kind: "opened", isSourceLost: false })).toThrow("only if it is sealed");
+    expect(nextPhase(phase, { kind: "opened", isSourceLost: true })).toEqual({
+      name: "open",
+      isSourceLost: true,
+    });
+  },
+);
+
+test("a sealed standby opens", () => {
+  expect(nextPhase(SEALED, { kind: "opened", isSourceLost: false })).toEqual({
+    name: "open",
+    isSourceLost: false,
+  });
 });
 
 test("an open standby stays open", () => {
-  expect(exitsOf({ name: "open" })).toEqual([]);
+  expect(exitsOf({ name: "open", isSourceLost: false })).toEqual([]);
 });

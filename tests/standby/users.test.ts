@@ -220,7 +220,7 @@ longTest("Y7: a standby with frozen users serves only root", () =>
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await run(pair, async (parts) => {
       const claim = await Claim.seize(parts, new StandbyClient(parts));
-      await claim.release({ hasFrozenUsers: true });
+      await claim.release({ users: { isFrozen: true } });
     });
     await putSecret(source, "new secret");
     await untilRead(pair, "root");

@@ -5,7 +5,8 @@ import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
 import { refusal, STATUS_CALL } from "../rpc/calls.ts";
-import { Claim, notesOf, type Connected } from "../claim.ts";
+import { Claim, type Connected } from "../claim.ts";
+import { notesOf } from "../notes.ts";
 import { alarmsOf, fenceOf, setFence } from "../rpc/fence.ts";
 import { ANSWER_MS, answererAt } from "../members.ts";
 import type { FollowParts } from "../parts.ts";
@@ -45,7 +46,7 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
     await setFence(source, fence, false);
     await endFence({ parts, source, claim });
     warning = await usersWarning({ parts, source, claim });
-    await claim.release({ members: [] });
+    await claim.release({ source: { members: [] } });
   }
   if (alarms.some((id) => id !== fence))
     throw refusal(
@@ -60,7 +61,7 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
 async function usersWarning(connected: Connected): Promise<string> {
   const { claim } = connected;
   if (!(await fenceSuspendsRights(connected, claim.standby))) return "";
-  return claim.notes.hasFrozenUsers
+  return claim.notes.users.isFrozen
     ? ` ${UNCHECKED_RIGHTS} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
     : ` ${UNCHECKED_RIGHTS} None has changed.`;
 }
@@ -71,7 +72,7 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   if (before.isOpen) return planWhenOpen(parts, before);
   if (before.loads === 0)
     throw refusal("the standby has no data: it has not finished loading its first snapshot");
-  const { source, advertised } = notesOf(before);
+  const { addresses: source, advertised } = notesOf(before).source;
   const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
   const addresses = [...new Set([...parts.source.addresses, ...source, ...advertised])].filter(isForeign);
   const requireSilence = async (): Promise<void> => {
@@ -87,14 +88,16 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   };
   await Promise.all([requireSilence(), pause(parts.clock, REPORT_MS)]);
   const state = await standby.require();
-  const { currentMs, sourceRevision, formerRevision, differentRevision, equalMs } = notesOf(state);
+  const { progress, load, comparison } = notesOf(state);
+  const { currentMs, sourceRevision } = progress;
+  const { differentRevision, equalMs } = comparison;
   const reached = refusal('the source is not lost: "raftkv follow run" still reaches it');
   if (currentMs > before.timeMs) throw reached;
   if (state.revision > before.revision && state.revision < sourceRevision)
     throw refusal('"raftkv follow run" is still copying revisions that it has received: repeat the command');
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision = Math.max(state.revision, sourceRevision, formerRevision) + BUMP;
+  const revision = Math.max(state.revision, sourceRevision, load.formerRevision) + BUMP;
   const lines = [
     `The standby has revision ${state.revision}, with every write up to ${timeText(currentMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
@@ -112,8 +115,12 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   const run = async (): Promise<string> => {
     await requireSilence();
     using claim = await Claim.seize(parts, standby);
-    if (claim.notes.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
-    await claim.step({ action: "open", revision }, { isSourceLost: true, fault: "" }, { kind: "opened" });
+    if (claim.notes.progress.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
+    await claim.step(
+      { action: "open", revision },
+      { agent: { fault: "" } },
+      { kind: "opened", isSourceLost: true },
+    );
     return `The standby has taken over at revision ${revision}. Never start the source again.`;
   };
   return { lines: lines.filter((line) => line !== false), run };

@@ -3,6 +3,7 @@ import type { Condition } from "../../backup/agent/condition.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { alarmsOf } from "../rpc/fence.ts";
+import { notesOf } from "../notes.ts";
 import type { FollowParts } from "../parts.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, sourceSideOf } from "../source.ts";
@@ -29,7 +30,7 @@ export class FenceWatch {
   async #watch(parts: FollowParts, state: StandbyState, fence: bigint, until: Condition): Promise<void> {
     using source = await connectSource(sourceSideOf(parts, state), parts.clock, until);
     for (; this.#isDue() && !until.hasEnded(); await until.pause(POLL_MS)) {
-      if (source.clusterId !== state.notes?.sourceClusterId || (await alarmsOf(source)).includes(fence))
+      if (source.clusterId !== notesOf(state).source.clusterId || (await alarmsOf(source)).includes(fence))
         continue;
       parts.log.warn("the fence is lifted, so the takeover has ended: do not stop the source");
       this.isLifted = true;

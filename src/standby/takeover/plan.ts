@@ -4,7 +4,8 @@ import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { latestRevision, refusal, STATUS_CALL } from "../rpc/calls.ts";
-import { Claim, notesOf, type Looking } from "../claim.ts";
+import { Claim, type Looking } from "../claim.ts";
+import { notesOf } from "../notes.ts";
 import { alarmsOf, fenceOf, hasOnlyFence } from "../rpc/fence.ts";
 import type { Link } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
@@ -76,26 +77,27 @@ async function linesWithSource(
   source: Link,
 ): Promise<readonly string[]> {
   const { parts, standby, stops } = planner;
-  const { members: earlier, equalMs, hasFrozenUsers } = notesOf(state);
+  const notes = notesOf(state);
+  const { equalMs } = notes.comparison;
   await requireSource(parts, source, state);
   const fence = fenceOf(standby.clusterId);
   const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
   // A later attempt may find the source stopped, and must know of this.
   if (phaseOf(state).name === "sealed") {
-    const claim = { state, notes: notesOf(state) };
+    const claim = { state, notes };
     if (!isFenced || (await hasChanged({ parts, source, claim })))
       await (
         await Claim.seize(parts, standby)
-      ).release({ sourceRevision: Math.max(revision, state.revision) }, { kind: "changed" });
+      ).release({ progress: { sourceRevision: Math.max(revision, state.revision) } }, { kind: "changed" });
   }
   await hasOnlyFence(source, fence);
   if (revision < state.revision)
     throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
-  if (hasFrozenUsers && !isFenced)
+  if (notes.users.isFrozen && !isFenced)
     throw refusal(`${FROZEN_USERS}. Check those of the source, and then run "raftkv follow run --reload"`);
   // Behind its own fence, a takeover catches up by itself.
   if (!isFenced) await requireRevision(planner, revision);
-  const members = await survey(parts, source, earlier);
+  const members = await survey(parts, source, notes.source.members);
   const lines = [
     `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
     equalMs > 0 ? `They were last proven equal at ${timeText(equalMs)}.` : "They will be compared first.",
@@ -115,10 +117,10 @@ async function linesWithoutSource(
   state: StandbyState,
   error: RaftKvError,
 ): Promise<readonly string[]> {
-  const { members, advertised } = notesOf(state);
-  const { name, atMs = 0 } = phaseOf(state);
+  const { members, advertised } = notesOf(state).source;
+  const phase = phaseOf(state);
   if (error.code !== "unavailable") throw error;
-  if (name !== "sealed") {
+  if (phase.name !== "sealed") {
     const isListening = (await Promise.all(advertised.map(parts.probePort))).includes("open");
     const advice = isListening
       ? `Its members are at ${advertised.join(",")}`
@@ -129,7 +131,7 @@ async function linesWithoutSource(
   if (2 * (await stops.doubts(members)).filter((doubt) => doubt === "runs").length > members.length)
     throw error;
   return [
-    `The source does not answer. At ${timeText(atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
+    `The source does not answer. At ${timeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
     "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
     "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
     ...stops.describe(members),
@@ -154,12 +156,12 @@ export async function hasChanged(seen: Looking): Promise<boolean> {
 
 export async function hasNewMember({ source, claim }: Looking): Promise<boolean> {
   return (await advertisedMembers(source)).some(
-    ({ id }) => !claim.notes.members.some((each) => each.id === id),
+    ({ id }) => !claim.notes.source.members.some((each) => each.id === id),
   );
 }
 
 export function requireIntact(state: StandbyState): void {
-  const { differentRevision } = notesOf(state);
+  const { differentRevision } = notesOf(state).comparison;
   if (phaseOf(state).name === "loading")
     throw refusal("the standby is behind: it has not finished loading a snapshot");
   if (differentRevision > 0)

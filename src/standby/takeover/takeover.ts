@@ -99,7 +99,11 @@ export class Takeover implements Disposable {
         throw refusal("the source has changed just before it stopped: start it again");
       if (this.#unseenMs > UNSEEN_MS)
         throw refusal("the source was out of sight before it stopped, so somebody may have lifted its fence");
-      await claim.step({ action: "open", revision: claim.state.revision }, { fault: "" }, { kind: "opened" });
+      await claim.step(
+        { action: "open", revision: claim.state.revision },
+        { agent: { fault: "" } },
+        { kind: "opened", isSourceLost: false },
+      );
     } catch (error) {
       await this.#requireOpenedByOther(claim, expectedError(error));
     }
@@ -196,7 +200,7 @@ export class Takeover implements Disposable {
     await endFence(session);
     if (this.#wasFenced)
       throw refusal("somebody has lifted the fence, so the takeover has ended: do not stop the source");
-    if (claim.notes.equalMs === 0) await compare(session);
+    if (claim.notes.comparison.equalMs === 0) await compare(session);
     requireIntact(claim.state);
     doubtUsers(session);
     await session.copyUsers("final");
@@ -205,7 +209,7 @@ export class Takeover implements Disposable {
     if (!(await session.reaches(revision, CATCH_UP_MS))) throw behind(claim.state.revision, revision);
     // Once the fence stands, a change of users cannot be told from one that needed no rights.
     if (await lacksUsers(session)) await session.copyUsers("final");
-    await claim.save({ members }, { kind: "fencing" });
+    await claim.save({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
     this.#wasFenced = true;
     this.#tell("The source is fenced.");
@@ -221,7 +225,7 @@ export class Takeover implements Disposable {
       (await correctLeases(source, claim, leases)) || (await correctLeases(source, claim, leases));
     await session.copyUsers("final");
     if (await hasNewMember(session))
-      claim.note({ members: await survey(parts, source, claim.notes.members) });
+      claim.note({ source: { members: await survey(parts, source, claim.notes.source.members) } });
     const isEqual =
       hasLeases &&
       (await countKeys(source, revision)) === (await countKeys(this.#standby, revision)) &&
@@ -229,7 +233,7 @@ export class Takeover implements Disposable {
     const isStill = (await hasOnlyFence(source, fence)) && !(await hasChanged(session));
     if (!isStill || session.received > revision) return this.#unseal(claim);
     if (isEqual) await claim.save({}, { kind: "copied", atMs: claim.timeMs });
-    else await claim.save({ differentRevision: revision }, { kind: "changed" });
+    else await claim.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
     requireIntact(claim.state);
   }
 
@@ -242,7 +246,7 @@ export class Takeover implements Disposable {
   #askToStop({ state, notes }: Claim): void {
     if (this.#hasAsked) return;
     this.#hasAsked = true;
-    if (notes.hasFrozenUsers) this.#tell(`Not copied: ${FROZEN_USERS}.`);
+    if (notes.users.isFrozen) this.#tell(`Not copied: ${FROZEN_USERS}.`);
     this.#tell(
       `The standby has everything, up to revision ${state.revision}. Stop every member of the source now, so that it stays stopped.`,
     );
@@ -255,7 +259,7 @@ export class Takeover implements Disposable {
       await this.#pause();
       if (claim.failure !== null) throw claim.failure;
       if (!this.#hasAsked) continue;
-      const { members } = claim.notes;
+      const { members } = claim.notes.source;
       const doubts = await this.#stops.doubts(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
       if (2 * mayServe.length > members.length)
@@ -267,7 +271,7 @@ export class Takeover implements Disposable {
         texts = (await answering(this.#parts, this.#standby, source.addresses)).map(
           (address) => `${address} still answers`,
         );
-      if (texts.length === 0 && members === claim.notes.members) return;
+      if (texts.length === 0 && members === claim.notes.source.members) return;
       if (texts.join("; ") !== told) this.#tell(`Waiting: ${(told = texts.join("; "))}.`);
       if (hasOffered || !doubts.includes("recent") || doubts.some((doubt) => doubt && doubt !== "recent"))
         continue;
@@ -278,7 +282,7 @@ export class Takeover implements Disposable {
 
   async #offerConfirmation({ notes }: Claim, ask: Ask): Promise<void> {
     const wait = `The standby opens when the source has been down for ${RESTART_MS / 1000} s.`;
-    const names = notes.members.map(({ name }) => name).join();
+    const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)
       this.#tell(`${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`);
     else if (await ask(`${wait} Open it now, because nothing can restart the source?`)) this.#stops.confirm();

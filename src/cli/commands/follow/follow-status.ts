@@ -4,7 +4,7 @@ import { phaseOf } from "../../../health/standby-phase.ts";
 import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
-import { notesOf } from "../../../standby/claim.ts";
+import { storedNotesOf } from "../../../standby/notes.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command } from "../../shared/command.ts";
@@ -49,7 +49,7 @@ export const followStatusCommand = command({
 
 function linesOf(state: StandbyState): readonly string[] {
   const { revision, loads, isOpen } = state;
-  const { source, sourceRevision, equalMs, equalRevision, loadReason, cost } = notesOf(state);
+  const { source, sourceRevision, equalMs, equalRevision, loadReason, cost } = storedNotesOf(state);
   if (isOpen) return [`The cluster has taken over from ${source.join(",")}, and is no standby any more.`];
   const lagMs = lagMsOf(state);
   return [
@@ -66,7 +66,7 @@ function linesOf(state: StandbyState): readonly string[] {
 function jsonOf(state: StandbyState): object {
   const { revision, loads, isOpen } = state;
   const { source, sourceRevision, equalMs, equalRevision, loadReason, cost, awaitsUsers, hasFrozenUsers } =
-    notesOf(state);
+    storedNotesOf(state);
   const phase = phaseOf(state).name;
   return {
     state: STATES[phase],

@@ -3,7 +3,7 @@ import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
 import type { Side } from "../../../standby/rpc/link.ts";
-import { notesOf } from "../../../standby/claim.ts";
+import { storedNotesOf } from "../../../standby/notes.ts";
 import { answererAt } from "../../../standby/members.ts";
 import { runningSourceText } from "../../../standby/source.ts";
 
@@ -17,7 +17,7 @@ interface Report {
 
 /** Probes the former source's addresses. Only a server with its cluster id is a problem, because addresses can be reused. */
 export async function formerSourceReport(state: StandbyState, own: Connection): Promise<Report> {
-  const { source, advertised, sourceClusterId } = notesOf(state);
+  const { source, advertised, sourceClusterId } = storedNotesOf(state);
   const addresses = [...new Set([...source, ...advertised])];
   const ids = await Promise.all(addresses.map((address) => clusterAt(address, own)));
   const running = runningSourceText(

@@ -1,0 +1,191 @@
+/**
+ * The standby's notes: the progress that an agent stores in the standby with every step, so that any other agent can continue.
+ *
+ * In memory, they are the phase with its own state, and the facts that outlast a change of phase, grouped by subject. They are
+ * stored as the flat message StandbyNotes of raft.proto, which every release reads and writes. This file converts between the two.
+ */
+import type { Revision } from "../engine/kv/key-version.ts";
+import { codecOf } from "../net/wire/definition.ts";
+import type { SourceCost, SourcePosition, StandbyNotes, StandbyState } from "../net/wire/wire.ts";
+import { isTakingOver, phaseOf, type Phase } from "./phase.ts";
+
+/** Identifies the cluster that the standby follows. */
+interface SourceNotes {
+  /** The addresses that the operator gave as SOURCE. */
+  readonly addresses: StandbyNotes["source"];
+  readonly clusterId: string;
+  /** The addresses that the source's members advertise to clients. */
+  readonly advertised: StandbyNotes["advertised"];
+  /** The members that a takeover must see stopped. They outlast its phases, because a standby that was held can resume it. */
+  readonly members: StandbyNotes["members"];
+}
+
+interface ProgressNotes {
+  /** The highest revision that an agent has seen at the source. */
+  readonly sourceRevision: Revision;
+  /** The standby has every revision that the source had at this time. */
+  readonly currentMs: number;
+  /** The source's position at `currentMs`. */
+  readonly position: SourcePosition | null;
+  /** The age of `currentMs` at the last measurement. */
+  readonly lagMs: number;
+  /** The source's log index minus its revision. This never falls within one history, so a lower value reveals a restore. */
+  readonly surplusEntries: number;
+  /** The mean size of the last revisions. */
+  readonly revisionBytes: number;
+}
+
+interface LoadNotes {
+  /** Why the last snapshot was loaded, or is being loaded. */
+  readonly reason: string;
+  /** The highest revision of the histories that loads have replaced. */
+  readonly formerRevision: Revision;
+}
+
+interface ComparisonNotes {
+  /** When a comparison last found both clusters equal, or 0 if none has since the last load. */
+  readonly equalMs: number;
+  readonly equalRevision: Revision;
+  /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
+  readonly differentRevision: Revision;
+  /** The address of the source's member that differed. */
+  readonly differentMember: string;
+  /** When the next comparison is overdue. */
+  readonly deadlineMs: number;
+}
+
+interface UsersNotes {
+  /** The result of `usersMarkOf` when the users and roles were last copied. */
+  readonly mark: string;
+  /** A hash of the copied users and roles, because two histories can reach the same mark. */
+  readonly digest: string;
+  /** Whether the standby may lack a change of users. Until it has the change, only root may read keys. */
+  readonly isAwaited: boolean;
+  /** Whether users have changed behind a fence that checks no permissions. No users are then copied until --reload. */
+  readonly isFrozen: boolean;
+}
+
+interface AgentNotes {
+  /** Whether the agent has released its claim, so that another agent may take it at once. */
+  readonly isIdle: boolean;
+  /** Why the agent does not follow the source. Empty while it follows. */
+  readonly fault: string;
+  /** The error that ended the last session. It is kept while the agent waits for its next snapshot. */
+  readonly sessionFault: string;
+  /** When the notes were stored. */
+  readonly reportedMs: number;
+  /** The totals and debts of the budget at `reportedMs`. Members of release 0.4 do not return them. */
+  readonly cost: SourceCost | null;
+}
+
+export interface Notes {
+  readonly phase: Phase;
+  readonly source: SourceNotes;
+  readonly progress: ProgressNotes;
+  readonly load: LoadNotes;
+  readonly comparison: ComparisonNotes;
+  readonly users: UsersNotes;
+  readonly agent: AgentNotes;
+}
+
+/** New values for some fields of the notes. It cannot name the phase, which only `nextPhase` changes. */
+export type NotesUpdate = { readonly [Subject in Exclude<keyof Notes, "phase">]?: Partial<Notes[Subject]> };
+
+export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {
+  return {
+    phase: notes.phase,
+    source: { ...notes.source, ...update.source },
+    progress: { ...notes.progress, ...update.progress },
+    load: { ...notes.load, ...update.load },
+    comparison: { ...notes.comparison, ...update.comparison },
+    users: { ...notes.users, ...update.users },
+    agent: { ...notes.agent, ...update.agent },
+  };
+}
+
+/** Returns the notes in their stored form, with default values if no agent has stored any. */
+export function storedNotesOf(state: StandbyState | null): StandbyNotes {
+  return state?.notes ?? codecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
+}
+
+/** Converts the stored notes to their form in memory. It accepts any combination of fields, since any release may have written them. */
+export function notesOf(state: StandbyState | null): Notes {
+  const stored = storedNotesOf(state);
+  return {
+    phase: state === null ? { name: "loading" } : phaseOf(state),
+    source: {
+      addresses: stored.source,
+      clusterId: stored.sourceClusterId,
+      advertised: stored.advertised,
+      members: stored.members,
+    },
+    progress: {
+      sourceRevision: stored.sourceRevision,
+      currentMs: stored.currentMs,
+      position: stored.position,
+      lagMs: stored.lagMs,
+      surplusEntries: stored.surplusEntries,
+      revisionBytes: stored.revisionBytes,
+    },
+    load: { reason: stored.loadReason, formerRevision: stored.formerRevision },
+    comparison: {
+      equalMs: stored.equalMs,
+      equalRevision: stored.equalRevision,
+      differentRevision: stored.differentRevision,
+      differentMember: stored.differentMember,
+      deadlineMs: stored.compareByMs,
+    },
+    users: {
+      mark: stored.usersMark,
+      digest: stored.usersDigest,
+      isAwaited: stored.awaitsUsers,
+      isFrozen: stored.hasFrozenUsers,
+    },
+    agent: {
+      isIdle: stored.isIdle,
+      fault: stored.fault,
+      sessionFault: stored.sessionFault,
+      reportedMs: stored.reportedMs,
+      cost: stored.cost,
+    },
+  };
+}
+
+export function toStoredNotes(notes: Notes): StandbyNotes {
+  const { phase, source, progress, load, comparison, users, agent } = notes;
+  return {
+    isLoading: phase.name === "loading",
+    hasParted: phase.name === "held",
+    wasUnrelated: phase.name === "held",
+    heldBecause: phase.name === "held" ? phase.reason : "",
+    isTakingOver: isTakingOver(phase),
+    sealedMs: phase.name === "sealed" ? phase.atMs : 0,
+    isSourceLost: phase.name === "open" && phase.isSourceLost,
+    source: source.addresses,
+    sourceClusterId: source.clusterId,
+    advertised: source.advertised,
+    members: source.members,
+    sourceRevision: progress.sourceRevision,
+    currentMs: progress.currentMs,
+    position: progress.position,
+    lagMs: progress.lagMs,
+    surplusEntries: progress.surplusEntries,
+    revisionBytes: progress.revisionBytes,
+    loadReason: load.reason,
+    formerRevision: load.formerRevision,
+    equalMs: comparison.equalMs,
+    equalRevision: comparison.equalRevision,
+    differentRevision: comparison.differentRevision,
+    differentMember: comparison.differentMember,
+    compareByMs: comparison.deadlineMs,
+    usersMark: users.mark,
+    usersDigest: users.digest,
+    awaitsUsers: users.isAwaited,
+    hasFrozenUsers: users.isFrozen,
+    isIdle: agent.isIdle,
+    fault: agent.fault,
+    sessionFault: agent.sessionFault,
+    reportedMs: agent.reportedMs,
+    cost: agent.cost,
+  };
+}
