@@ -1,15 +1,15 @@
-/** What the notes of a standby mean for its operator. */
+/** Derives the lag and the health problems of a standby from its notes, the progress that its agent stores in it. */
 import { formatSize } from "../base/config/amounts.ts";
 import type { MemberStatus, SourceCost, StandbyState } from "../net/wire/wire.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 import { phaseOf } from "./standby-phase.ts";
 
-/** Above the time that an agent needs to get over an election, or to step in for another one. */
+/** A higher lag is reported as a problem. An agent needs less time to recover from an election, or to replace another agent. */
 const MAX_LAG_MS = 5000;
-/** An agent measures the lag every second. After this time without a measurement, the source may have any writes. */
+/** How long a measurement of the lag stays valid. An agent measures every second; if it stops, the lag grows with the clock. */
 const MEASURED_MS = 2000;
 
-/** An agent of release 0.4 saves no reason. */
+/** The message for a standby in the phase "held" that has no stored reason. Agents of release 0.4 store none. */
 const UNKNOWN_HOLD =
   'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
 
@@ -18,14 +18,14 @@ export interface StandbyProblem {
   readonly text: string;
 }
 
-/** Returns how old the writes may be that the standby lacks; null before its first snapshot. */
+/** Returns the maximum age of the source's writes that the standby lacks, or null before its first snapshot. */
 export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
   if (notes === null || loads === 0) return null;
   const ageMs = Math.abs(timeMs - notes.currentMs);
   return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
 }
 
-/** Returns why the standby is held, with the commands that end that; null if it is not held. */
+/** Returns why the standby has stopped following (phase "held") and what the operator can do, or null in any other phase. */
 export function holdReasonOf(state: StandbyState): string | null {
   const phase = phaseOf(state);
   return phase.name === "held" ? phase.reason || UNKNOWN_HOLD : null;
@@ -89,7 +89,7 @@ function uncheckedUsers(role: string, flags: CallFlags): StandbyProblem {
   return { kind: "standbyUsers", text: `${what}. ${advice}.` };
 }
 
-/** Returns one note if the cluster is a standby. */
+/** Returns a summary line for the operator if the cluster is a standby, and no line otherwise. */
 export function standbyNotes(members: readonly MemberStatus[]): readonly string[] {
   const [latest] = members
     .flatMap(({ server }) => server ?? [])

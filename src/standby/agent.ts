@@ -1,6 +1,8 @@
 /**
- * Keeps a standby up to date. It only reads from the source, and has no state of its own: the standby's notes say where to continue.
- * Of several agents, one has the claim, and the others wait until it falls silent.
+ * The agent ("raftkv follow run") keeps a standby up to date. It only reads from the source, and has no state of its
+ * own: it continues from the progress stored in the standby (notes.ts).
+ * If several agents run, one holds the exclusive right to write (claim.ts), and the others wait until it stops
+ * reporting.
  */
 import { Condition } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
@@ -23,13 +25,13 @@ import { FenceWatch } from "./takeover/fence-watch.ts";
 import { keepComparing, keepFence, keepLeases, keepMembers, keepUsers } from "./upkeep.ts";
 
 const POLL_MS = 250;
-/** After so long without a step, another agent takes the claim. A takeover gets more time. */
+/** If the holder of the claim writes nothing for this long, another agent takes the claim. A takeover has a longer timeout. */
 const SILENCE_MS = 3000;
 const TAKEOVER_SILENCE_MS = 15_000;
-/** Each attempt may log in at the source. */
+/** Retries at startup are slow, because each may log in at the source, which adds an entry to etcd's log. */
 const BEGIN_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_MS = 1000;
-/** A higher debt of log entries comes from more logins than a few starts need. */
+/** If the budget's debt for log entries exceeds this, the agent is being restarted in a loop: a few starts need fewer logins. */
 const LOGINS_MS = 20_000;
 
 export class Agent {
@@ -48,7 +50,10 @@ export class Agent {
     this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
   }
 
-  /** Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the command looks mistaken, or a side stays silent. */
+  /**
+   * Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the arguments name an unsuitable
+   * cluster, or if a cluster does not answer in time.
+   */
   async begin(): Promise<void> {
     const { clock, patienceMs } = this.#parts;
     const endMs = clock.nowMs() + patienceMs;
@@ -74,7 +79,7 @@ export class Agent {
     if (state?.isOpen === true) throw notEmpty("has taken over, and is no standby any more");
     // An agent that is restarted in a loop must not log in each time.
     if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > LOGINS_MS)) return;
-    // A standby with an alarm or a full disk asks its source for nothing.
+    // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
     if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
       if (isPassing(error) && isKnown) return null;
@@ -91,12 +96,12 @@ export class Agent {
       this.#claim = await Claim.take(parts, this.#standby, null, notes);
     } catch (error) {
       if (isNamed(error, "notEmpty")) throw notEmpty("is not empty: it has keys, a history, leases or users");
-      // Another agent may have begun at the same time.
+      // The error is harmless if another agent has made the cluster a standby at the same time.
       if ((await this.#standby.read()).state === null) throw error;
     }
   }
 
-  /** Resolves after `stop`, or when the standby has taken over. */
+  /** Follows the source, and retries after failures. Resolves after `stop`, or when the standby has taken over. */
   async run(): Promise<void> {
     const { source, log } = this.#parts;
     source.budget.isRationed = true;
@@ -109,7 +114,8 @@ export class Agent {
       } catch (error) {
         if (this.#condition.hasEnded()) return;
         const restMs = this.#failures.failed(error);
-        // The standby must hear of a lifted fence before a takeover opens it.
+        // A lifted fence cuts the backoff short, because it must be recorded before a takeover opens the standby for
+        // writes.
         await this.#condition.until(() => this.#fence.isLifted, restMs);
         if (this.#fence.isLifted) await this.#condition.pause(POLL_MS);
       }
@@ -145,13 +151,14 @@ export class Agent {
         await this.#claim.save({}, { kind: "changed" });
         continue;
       }
-      // The first step of a claim keeps the notes of the one before.
+      // At sequence 1, `isIdle` still describes the previous agent, because the step that takes a claim keeps the old
+      // notes.
       const isReleased = isIdle && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#claim?.agent) return state;
 
       const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_SILENCE_MS : SILENCE_MS;
       const step = `${state.agent} ${state.sequence}`;
-      // The clocks may differ, and a slow standby may have held up the other agent, too.
+      // An old report alone is not enough: clocks may differ, and a slow standby may have delayed the other agent.
       const isOverdue = state.timeMs - reportedMs > silenceMs && askedMs - seenMs > silenceMs / 2;
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
@@ -159,7 +166,7 @@ export class Agent {
     }
   }
 
-  /** Rejects with RaftKvError, which the standby then shows. */
+  /** Takes the claim, and runs one session. Rejects with RaftKvError, after storing the error for the standby's status. */
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#parts;
     this.#claim?.[Symbol.dispose]();
@@ -195,7 +202,7 @@ export class Agent {
     }
   }
 
-  /** Saves the fault, and what the claim has seen. Resolves to false if another agent has the standby. */
+  /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent now holds the claim. */
   async #report(claim: Claim, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
     if (await claim.release({ agent: { fault } })) return true;
@@ -208,7 +215,8 @@ export class Agent {
       if (phase.name === "held") next.observe({ kind: "parted", reason: phase.reason });
       else if (phase.name !== "sealed") next.observe({ kind: "changed" });
     }
-    // The source has given a key other numbers than the standby would.
+    // "misfit" means that a copied key has other revisions or another version than the standby would assign, so the
+    // data differs.
     if (isNamed(error, "misfit"))
       next.note({ comparison: { differentRevision: now.revision, differentMember: "" } });
     await next.release({ agent: { fault, sessionFault: claim.notes.agent.sessionFault } });

@@ -1,4 +1,7 @@
-/** Decides how a new connection to the source brings the standby up to date, if it may. */
+/**
+ * Decides, for each new connection to the source, whether the standby catches up by a watch, needs a snapshot, or must
+ * stop following to keep its data.
+ */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { latestRevision, refusal } from "./rpc/calls.ts";
@@ -14,24 +17,25 @@ import { doubtUsers, hasUsers } from "./users.ts";
 
 const PARTED = "the source has another history than before, as after a restore";
 
-/** See Session. */
+/** How a session begins: its watch delivers the revisions after `start`, and `prepare` brings the standby up to `start`. */
 interface Alignment {
   readonly start: Revision;
   readonly prepare: Task;
 }
 
-/** Rejects with RaftKvError. */
+/** Checks the source's history, and chooses how to catch up. Rejects with RaftKvError if the standby cannot follow now. */
 export async function align(connected: Connected): Promise<Alignment> {
   const { parts, source, claim } = connected;
   if (claim.state.loads === 0) return bySnapshot(connected, (session) => load(session, "first"));
   const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
-  // Another cluster beside the members is a mistake in SOURCE. In their place, it may be the restored source.
+  // If SOURCE also lists known members, another cluster at this address is a mistake. Otherwise it may be the restored
+  // source.
   const isBeside = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, claim.state, "elsewhere", isBeside ? "source" : "stranger");
   const latest = await latestRevision(source);
   if (latest !== claim.state.revision) await claim.save({}, { kind: "changed" });
   const verdict = await continuationOf(source, claim);
-  // A cluster that was restored for a drill must neither hold nor replace the standby.
+  // A copy of the source, such as one restored for a drill, must neither stop the standby nor replace its data.
   if (verdict !== "continued") await requireSource(parts, source, claim.state, "stranger");
   if (verdict === "continued" ? await hasLostUsers(connected) : latest === 1)
     throw hold(claim, "the source has come back empty");
@@ -57,13 +61,13 @@ async function continuing(connected: Connected): Promise<Alignment> {
   const { position, revisionBytes } = claim.notes.progress;
   const [own, now] = [claim.state.revision, await positionOf(source)];
   claim.observe({ kind: "continued" });
-  // A standby that was held has forgotten its takeover.
+  // The phase "held" does not record an unfinished takeover, so the fence at the source restores that fact.
   if ((await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId))) claim.observe({ kind: "fencing" });
   claim.note({ source: { addresses: parts.source.addresses } });
   if (claim.phase.name === "following" && !hasSameLeader(position, now)) doubtUsers(connected);
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
   if (bytes > parts.source.budget.allowance.backlogBytes) return bySnapshot(connected, catchUp);
-  // The users come first, so that a right that has been revoked shows nothing of the missed revisions.
+  // Users are copied first, so that a revoked permission cannot be used to read the missed revisions.
   return { start: own, prepare: (session) => session.copyUsers("quick") };
 }
 
@@ -78,7 +82,7 @@ async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignmen
   );
 }
 
-/** Without any key, only the users show that a source was wiped. */
+/** Resolves to whether the source has lost all users. If it never had keys, that is the only sign that it was wiped. */
 async function hasLostUsers({ source, claim }: Connected): Promise<boolean> {
   return claim.state.revision === 1 && (await hasUsers(claim.standby)) && !(await hasUsers(source));
 }

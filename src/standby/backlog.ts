@@ -1,4 +1,7 @@
-/** The revisions that have arrived, and that the standby lacks. They wait here, because a watch that falls behind stalls etcd's writes. */
+/**
+ * Buffers the revisions that the source has sent until the standby stores them. The watch must be read without delay,
+ * because a watch that falls behind stalls etcd's writes.
+ */
 import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
@@ -11,19 +14,19 @@ const MAX_FILE_BYTES = 1024 ** 3;
 const REVISION = 1;
 const ITEM = 2;
 
-/** What one step takes. */
+/** The revisions that are written to the standby together. */
 interface Batch {
   changes: Changes[];
   bytes: number;
-  /** Where it is in the file; null: in memory. */
+  /** The batch's offset in the temporary file, or null while the batch is in memory. */
   offset: number | null;
 }
 
-/** Methods fail with RaftKvError. */
+/** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class Backlog implements AsyncDisposable {
   readonly #parts: Pick<FollowParts, "stepBytes" | "createScratch">;
   readonly #batches: Batch[] = [];
-  /** The last batch at the time of `cut`. */
+  /** The batch that `cut` has closed, which accepts no more revisions. */
   #closed: Batch | undefined;
   #file: ScratchFile | null = null;
 
@@ -35,7 +38,7 @@ export class Backlog implements AsyncDisposable {
     return this.#batches.length;
   }
 
-  /** One caller at a time. */
+  /** Appends one revision. Calls must not overlap. */
   async add(changes: Changes): Promise<void> {
     const [last, bytes] = [this.#batches.at(-1), bytesOf(changes)];
     if (last !== undefined && last !== this.#closed && last.bytes + bytes <= this.#parts.stepBytes) {
@@ -48,7 +51,7 @@ export class Backlog implements AsyncDisposable {
     else if (this.steps > BATCHES_IN_MEMORY) await this.#spill(last);
   }
 
-  /** Returns how many steps have the revisions so far. Later revisions get steps of their own. */
+  /** Closes the last batch, so that later revisions begin a new one. Returns the number of batches. */
   cut(): number {
     this.#closed = this.#batches.at(-1);
     return this.steps;

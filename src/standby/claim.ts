@@ -1,4 +1,12 @@
-/** The right to change a standby. It ends with the next claim, and with the first step that fails: that one may still arrive. */
+/**
+ * A claim is the exclusive right to write to a standby. Each write is a step: one numbered entry in the standby's Raft
+ * log, which also stores the agent's progress (notes.ts).
+ * A claim ends when another claim is taken, or when a step fails, because the failed step may still be applied later.
+ *
+ * Example: step 5 of agent id 71 times out. The process takes a new claim with id 93. If step 5 was applied before
+ * that, the reply shows its revisions. If it arrives later, the standby refuses it, because 71 no longer holds the
+ * claim.
+ */
 import { Condition } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
@@ -17,10 +25,10 @@ import type { StandbyClient } from "./standby-client.ts";
 
 const TAKE_STEP = rpc("raft.Standby", "TakeStep");
 const REPORT_MS = 1000;
-/** While the members apply staged parts, they answer no other step. */
+/** The extra timeout for each staged chunk of a large write. The members answer no other step while they apply the chunks. */
 const MS_PER_PART = 1000;
 const SEIZE_ATTEMPTS = 10;
-/** Ending this lease changes nothing. */
+/** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
 const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
@@ -32,19 +40,19 @@ export interface Connected<C = Claim> {
   readonly claim: C;
 }
 
-/** For what only looks. */
+/** A read-only `Connected`, for checks that need not hold the claim. */
 export type Looking = Connected<Pick<Claim, "state" | "notes">>;
 
 export class Claim implements Disposable {
   readonly standby: StandbyClient;
   readonly agent: number;
-  /** Why the claim has ended; null: it holds. */
+  /** Why the claim has ended, or null while it is valid. */
   failure: RaftKvError | null = null;
   readonly #parts: FollowParts;
   readonly #reports: Condition;
   #state: StandbyState | null = null;
   #notes: Notes = notesOf(null);
-  /** What the standby's time of day is ahead of the clock. */
+  /** The standby's wall-clock time minus the local clock. */
   #offsetMs = 0;
   #lastStep: Promise<unknown> = Promise.resolve();
 
@@ -55,7 +63,10 @@ export class Claim implements Disposable {
     this.#reports = new Condition(parts.clock);
   }
 
-  /** Takes the standby from the agent of `former`, and reports every second from then on. Rejects with RaftKvError. */
+  /**
+   * Takes the claim from the agent named in `former`, and then stores the notes every second as a heartbeat. Rejects
+   * with RaftKvError.
+   */
   static async take(
     parts: FollowParts,
     standby: StandbyClient,
@@ -73,7 +84,10 @@ export class Claim implements Disposable {
     return claim;
   }
 
-  /** As `take`, for the command of a person. An agent takes a new claim for each of its attempts, which can come between the read and this claim. */
+  /**
+   * Takes the claim for an operator's command, with retries: a running agent takes a new claim for each of its
+   * attempts, and can do so between this method's read and its write.
+   */
   static async seize(parts: FollowParts, standby: StandbyClient): Promise<Claim> {
     for (let attempts = 1; ; attempts++) {
       const former = await standby.require();
@@ -94,7 +108,7 @@ export class Claim implements Disposable {
     return this.#notes.phase;
   }
 
-  /** After the last step. */
+  /** The state that the standby returned for the last write. */
   get state(): StandbyState {
     return defined(this.#state, "a claim begins with a step");
   }
@@ -112,7 +126,7 @@ export class Claim implements Disposable {
     if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
   }
 
-  /** Notes that the source has this revision. */
+  /** Records that the source has reached this revision. A sealed standby that lacks it goes back to the phase "fenced". */
   saw(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision) this.note({ progress: { sourceRevision } });
     if (sourceRevision > this.state.revision) this.observe({ kind: "changed" });
@@ -124,7 +138,7 @@ export class Claim implements Disposable {
     return this.step({});
   }
 
-  /** Rejects with RaftKvError if the standby takes no data. Then the source is asked for none. */
+  /** Rejects with RaftKvError if the standby has no free space, so that no data is fetched from the source in vain. */
   async requireRoom(): Promise<void> {
     try {
       await this.step({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
@@ -136,7 +150,10 @@ export class Claim implements Disposable {
     }
   }
 
-  /** Takes a step after those before. `outcome` and `observation` count only together with it. Rejects with RaftKvError. */
+  /**
+   * Writes one step to the standby, after all earlier ones. `outcome` and `observation` change the notes only if the
+   * write succeeds. Rejects with RaftKvError.
+   */
   step(step: Step, outcome: NotesUpdate = {}, observation?: Observation): Promise<void> {
     assert(
       (step.action === "load") === (observation?.kind === "loaded"),
@@ -151,7 +168,10 @@ export class Claim implements Disposable {
     return taken;
   }
 
-  /** Stages what does not fit into one step. Resolves to the fields of the step that applies all. One caller at a time. */
+  /**
+   * Uploads in chunks the items that do not fit into one step. Resolves to the fields of the final step, which applies
+   * all chunks atomically. Calls must not overlap.
+   */
   async stage(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
     for (const item of items) {
@@ -165,7 +185,7 @@ export class Claim implements Disposable {
     return { items: Buffer.concat(part), parts };
   }
 
-  /** Lets another agent step in at once. Resolves to whether the notes were saved. */
+  /** Gives up the claim, so that another agent can take it at once. Resolves to whether the notes were stored. */
   async release(
     update: NotesUpdate = {},
     observation: Observation = { kind: "loadGivenUp" },
@@ -187,7 +207,7 @@ export class Claim implements Disposable {
     const { agent, standby } = this;
     const { clock, patienceMs, source } = this.#parts;
     const phase = observation ? nextPhase(this.phase, observation) : this.phase;
-    // A claim keeps the former notes.
+    // The standby ignores the notes of a "claim" step, so the budget must not count its totals as saved.
     const cost = step.action === "claim" ? null : source.budget.save();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = codecOf("raft.StandbyNotes")

@@ -1,4 +1,7 @@
-/** Compares the keys of both sides, with their values, revisions, versions and leases. HashKV would depend on their compactions. */
+/**
+ * Compares the keys of the source and the standby, with their values, revisions, versions and leases. HashKV is of no
+ * use here, because its result depends on each cluster's compactions.
+ */
 import type { Revision } from "../engine/kv/key-version.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { ALL_KEYS, type Callee } from "./rpc/calls.ts";
@@ -9,7 +12,7 @@ const MAX_PAGE_KEYS = 2048;
 const FIRST_PAGE_KEYS = 64;
 
 export class Comparison {
-  /** The first key that differs; null: none so far. */
+  /** The first key that differs, or null if no difference has been found. */
   differentKey: Buffer | null = null;
   isOver = false;
   readonly #source: Link;
@@ -22,14 +25,17 @@ export class Comparison {
     this.#standby = standby;
   }
 
-  /** Compares the first page, or all. */
+  /** Resolves to whether both clusters have the same keys at the revision, in the first page of keys or in all pages. */
   async isEqual(revision: Revision, pages: "first" | "all"): Promise<boolean> {
     await this.advance(revision);
     if (pages === "all") while (!this.isOver) await this.advance(revision);
     return this.differentKey === null;
   }
 
-  /** Compares the next page. The standby chooses its end, because etcd would count all further keys for each page. */
+  /**
+   * Compares the next page. Its range end comes from the standby's keys, because with an open range etcd would count
+   * all remaining keys for each page.
+   */
   async advance(revision: Revision): Promise<void> {
     try {
       await this.#comparePage(revision);
@@ -47,7 +53,8 @@ export class Comparison {
       const last = more || count < found.length ? found[count - 1] : undefined;
       return last === undefined ? ALL_KEYS.range_end : Buffer.concat([last.key, Buffer.of(0)]);
     };
-    // Under a rate limit, the source's clients wait for as long as one page has cost.
+    // A page uses at most one second of the allowed read rate, because other clients under the same rate limit wait for
+    // it.
     const rate = this.#source.budget?.ratesOf({ ...page, range_end: endAfter(found.length) }).bytes;
     let room = Math.min(PAGE_BYTES, rate ?? Infinity);
     const own = found.filter((each, at) => (room -= costOf(each)) >= 0 || at === 0);

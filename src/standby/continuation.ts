@@ -1,4 +1,11 @@
-/** Finds out whether a new connection to the source continues the history of the standby (Y3). A restore of etcd can keep its cluster id. */
+/**
+ * Checks on each new connection that the source continues the standby's history (rule Y3). The cluster id is not
+ * enough, because a restore of etcd can keep it.
+ *
+ * Example: the standby is at revision 1000. The source is restored to 990, and new writes take it to 1020. The check
+ * reads keys that the standby changed in revisions 937 to 1000 from both clusters, each at its revision. Those after
+ * 990 differ, so the result is "parted".
+ */
 import { isCompacted } from "../client-core/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
@@ -10,17 +17,23 @@ import { Comparison } from "./comparison.ts";
 import type { Link } from "./rpc/link.ts";
 import { hasSameLeader, positionOf } from "./rpc/position.ts";
 
-/** So many of the last revisions must have the same changes. */
+/** The number of the standby's last revisions whose changes are compared with the source. */
 const OVERLAP = 64;
-/** Of each revision. Two transactions can have a key in common, such as a counter. */
+/** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
 const KEYS_PER_REVISION = 4;
 /**
- * Large values or a rate limit end the overlap early. A restore needs an election, so after one there is time for all of its reads,
- * also at a source that is 50 ms away.
+ * The time limit for comparing the last revisions, which large values or a rate limit can slow down. A restore causes
+ * an election, so after an election the limit allows all reads, even with a source that is 50 ms away.
  */
 const OVERLAP_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
-/** "compacted": the standby's revision is gone. "parted": it is another history. "different": the same changes have led to other keys. */
+/**
+ * How the source's history relates to the standby's:
+ * - "continued": the source has the standby's history.
+ * - "compacted": the source has compacted the standby's revision.
+ * - "parted": the histories have diverged.
+ * - "different": the last changes match, but other keys differ.
+ */
 export type Continuation = "continued" | "compacted" | "parted" | "different";
 
 interface ChangedKey {
@@ -28,7 +41,7 @@ interface ChangedKey {
   readonly revision: Revision;
 }
 
-/** Rejects with RaftKvError. */
+/** Compares the source's history with the standby's. Rejects with RaftKvError. */
 export async function continuationOf(source: Link, claim: Claim): Promise<Continuation> {
   const { standby, state, notes } = claim;
   const latest = await latestRevision(source);
@@ -50,7 +63,10 @@ export async function continuationOf(source: Link, claim: Claim): Promise<Contin
   }
 }
 
-/** Reads single keys, because a watch of these revisions would make etcd decode all later ones, too. */
+/**
+ * Compares the standby's last changes with the source. "short" means that fewer than `OVERLAP` revisions were
+ * available. It reads single keys, because a watch of these revisions would make etcd decode all later ones, too.
+ */
 async function overlapOf(source: Link, claim: Claim, ms: number): Promise<"long" | "short" | "differs"> {
   const changed = await lastChangedKeys(claim);
   const endMs = claim.timeMs + ms;
@@ -58,7 +74,7 @@ async function overlapOf(source: Link, claim: Claim, ms: number): Promise<"long"
   for (const [count, { key, revision }] of changed.entries()) {
     const isSame: boolean | null = isCut ? null : await isSameAt(source, claim, { key, revision });
     isCut = isSame === null;
-    // What is left of a compacted change is its outcome.
+    // If the change is compacted, compare the key at the standby's current revision instead.
     const outcome = isSame ?? (await isSameAt(source, claim, { key, revision: claim.state.revision }));
     if (outcome === false) return "differs";
     if (outcome === null || (count >= OVERLAP / 8 && claim.timeMs > endMs)) break;
@@ -66,7 +82,7 @@ async function overlapOf(source: Link, claim: Claim, ms: number): Promise<"long"
   return isCut || new Set(changed.map(({ revision }) => revision)).size < OVERLAP ? "short" : "long";
 }
 
-/** Resolves to null if the revision is compacted. */
+/** Resolves to whether both clusters have the same version of the key, or to null if the revision is compacted. */
 async function isSameAt(source: Link, { standby }: Claim, changed: ChangedKey): Promise<boolean | null> {
   const request = { ...changed, serializable: true };
   try {

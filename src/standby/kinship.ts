@@ -1,6 +1,11 @@
 /**
- * Decides whether a snapshot continues a standby whose revision the source has compacted (Y4). What the snapshot still has from before that
- * revision must be what the standby has. A source that has lost writes has older versions, or others in their place.
+ * The ancestry check decides whether a snapshot descends from the standby's data, when the source has compacted the
+ * standby's revision (rule Y4). The snapshot's key versions from before that revision must match the standby. A source
+ * that has lost writes has older or different versions.
+ *
+ * Example: the standby is at revision 100, and has version 3 of a key, written at revision 90. Version 4 from revision
+ * 120 in the snapshot is consistent with that. Version 2 from revision 80 shows a lost write. Version 9 from revision
+ * 102 shows another history, because six puts do not fit into two revisions.
  */
 import { crc32 } from "node:zlib";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
@@ -11,9 +16,9 @@ import { lastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
-/** On each side of the standby's revision. */
+/** The number of key versions sampled before the standby's revision, and again after it. */
 const SAMPLES = 256;
-/** So many of the largest values fit into an answer. */
+/** This many keys fit into one response even if all have values of the maximum size. */
 const PAGE_KEYS = 16;
 
 interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "version" | "valueChecksum"> {
@@ -22,19 +27,23 @@ interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "ve
 
 interface Evidence {
   readonly samples: readonly Sample[];
-  /** The last of the standby's revisions that has left a trace in the snapshot. */
+  /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
   readonly common: number;
 }
 
-/** "unproven": nothing contradicts the standby, but one of its newest keys is gone, and may have been lost instead of deleted. */
+/**
+ * "kin": the snapshot descends from the standby's data. "other": it does not. "unproven": nothing contradicts the
+ * standby, but one of its newest keys is missing, and may have been lost instead of deleted.
+ */
 type Kinship = "kin" | "unproven" | "other";
 
-/** Rejects with RaftKvError. */
+/** Checks whether the snapshot descends from the standby's data. Rejects with RaftKvError. */
 export async function kinshipOf(snapshot: SourceSnapshot, claim: Claim): Promise<Kinship> {
   const { samples, common } = await samplesOf(snapshot, claim);
   if (!(await fits(samples, snapshot, claim))) return "other";
   const { keys, hasNewKey } = await changedAfter(common, claim);
-  // Such a version is from before `common`, so the source has lost the later one.
+  // The standby has changed these keys after `common`. An older version in the snapshot means that the source lost that
+  // write.
   for await (const [{ key, version, modRevision }] of snapshot.versions())
     if (version > 0 && modRevision <= common && keys.has(key.toString("latin1"))) return "other";
   return hasNewKey ? "unproven" : "kin";
@@ -68,13 +77,14 @@ async function fits(
       .kvs;
     if (own === undefined || Number(own.create_revision) !== createRevision) return false;
     const isSame = Number(own.mod_revision) === modRevision && crc32(own.value) === valueChecksum;
-    // Each put needs a revision, so a surplus of puts has taken the place of lost writes.
+    // Each put needs a revision. More new puts than new revisions mean that the source has rewritten earlier history.
     const [puts, revisions] = [version - Number(own.version), modRevision - state.revision];
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   if (samples.length > 0) return true;
   if (!(await hasKeys(snapshot))) return (await countKeys(standby, 0)) === 0;
-  // A compaction can remove all evidence, but hardly from a store that keeps its keys for long.
+  // A snapshot that shares no key with the standby is plausible only if keys are short-lived, so the standby must have
+  // no key from the first half of its history.
   const old = {
     ...ALL_KEYS,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
@@ -89,7 +99,10 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
   return false;
 }
 
-/** Resolves to versions of keys that the standby must have: those nearest to its revision, and those of the keys that it has changed last. */
+/**
+ * Samples the snapshot's keys that the standby must also have: those modified nearest to the standby's revision, and
+ * those that the standby changed last.
+ */
 async function samplesOf(snapshot: SourceSnapshot, claim: Claim): Promise<Evidence> {
   const { revision } = claim.state;
   const changed = new Set((await lastChangedKeys(claim)).map(({ key }) => key.toString("latin1")));

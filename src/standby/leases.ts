@@ -1,4 +1,4 @@
-/** Copies leases. Events have only their ids, and a lease without keys has none. */
+/** Copies leases by polling. Watch events carry a lease's id but not its TTL, and a lease without keys causes no event. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
 import { rpc } from "../client-core/rpcs.ts";
@@ -10,15 +10,15 @@ const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
 const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const PARALLEL_CALLS = 32;
 const STEP_LEASES = 32_768;
-/** On average, at most one known TTL is asked for again in this time. */
+/** On average, at most one cached TTL is fetched again in this interval. */
 const TURN_MS = 10;
-/** A prime that spreads consecutive ids over a period. */
+/** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
 const SPREAD = 2_654_435_761n;
 
 /** The TTL of each lease, in seconds. */
 export type Ttls = Map<LeaseId, number>;
 
-/** Asks for the TTL of each lease that is not `known`. Rejects with SideError. */
+/** Resolves to the source's leases, and fetches only the TTLs that are not in `known`. Rejects with SideError. */
 export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
   await latestRevision(source);
   const { leases } = await source.call(LEASES, {}, LONG_CALL_MS);
@@ -29,7 +29,7 @@ export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
   );
 }
 
-/** Rejects with RaftKvError. */
+/** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
 export async function standbyLeases({ standby }: Claim): Promise<Ttls> {
   const ttls: Ttls = new Map();
   for (const item of itemsIn((await standby.read(true)).leases))
@@ -37,9 +37,12 @@ export async function standbyLeases({ standby }: Claim): Promise<Ttls> {
   return ttls;
 }
 
-/** Removes the leases whose turn lies between two times of day. Each has one turn in a period, which a restart of the agent does not move. */
+/**
+ * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period, at a
+ * wall-clock time derived from its id, so a restart of the agent does not postpone it.
+ */
 export function forgetInTurn(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
-  // It grows by doubling, because each change of the period moves all turns.
+  // The period grows only by doubling, because each change moves the refresh times of all leases.
   let periodMs = Math.max(TURN_MS, Math.ceil(minPeriodMs));
   while (periodMs < known.size * TURN_MS) periodMs *= 2;
   for (const id of known.keys()) {
@@ -48,7 +51,10 @@ export function forgetInTurn(known: Ttls, fromMs: number, toMs: number, minPerio
   }
 }
 
-/** Resolves to items for the leases of these versions, so that a backup of their revisions has the true TTLs. It never waits for the budget. */
+/**
+ * Resolves to the encoded leases of these key versions, so that a backup of the standby has their true TTLs. It skips
+ * the leases for which it would have to wait for the rate limit.
+ */
 export async function leasesOf(source: Link, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
   const ids = new Set<LeaseId>();
   for (const bytes of versions)
@@ -60,7 +66,7 @@ export async function leasesOf(source: Link, versions: readonly Buffer[]): Promi
   );
 }
 
-/** Leaves out the leases that have ended. */
+/** Resolves to the granted TTL of each lease, and omits leases that have expired or been revoked. */
 async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
   const listed = ids.values();
   const ttls = new Map<LeaseId, number>();
@@ -74,7 +80,10 @@ async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promi
   return ttls;
 }
 
-/** Resolves to whether the standby had exactly these leases already. Corrects outdated TTLs in `wanted`. Rejects with RaftKvError. */
+/**
+ * Makes the standby's leases equal to `wanted`, after refreshing the TTLs in `wanted` that disagree. Resolves to
+ * whether they were equal already. Rejects with RaftKvError.
+ */
 export async function correctLeases(source: Link, claim: Claim, wanted: Ttls): Promise<boolean> {
   const corrections = new Map(wanted);
   for (const [id, ttlSeconds] of await standbyLeases(claim)) {

@@ -1,4 +1,4 @@
-/** Brings a standby up to date with a snapshot of its source, unless that could destroy the better copy. */
+/** Brings a standby up to date from a snapshot of its source, unless the standby may have writes that the source has lost. */
 import type { RaftKvError } from "../base/errors.ts";
 import { countKeys, latestRevision, refusal } from "./rpc/calls.ts";
 import { Claim, type Connected } from "./claim.ts";
@@ -29,7 +29,7 @@ export function keptData(why: string): RaftKvError {
   return refusal(`${why}, so the standby keeps its data. ${choices}`);
 }
 
-/** Holds the standby, and returns the error that says so. */
+/** Enters the phase "held", in which the standby keeps its data and stops following. Returns the error for the operator. */
 export function hold(claim: Claim, why: string): RaftKvError {
   const error = keptData(why);
   claim.observe({ kind: "parted", reason: error.message });
@@ -51,7 +51,7 @@ export async function catchUp(session: Session): Promise<void> {
   parts.source.budget.snapshotUsed();
 }
 
-/** Replaces the standby's data. Rejects with RaftKvError. */
+/** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
 export async function load(connected: Connected, reason: keyof typeof REASONS): Promise<void> {
   const { parts, source, claim } = connected;
   const [loadReason, formerRevision, currentMs] = [REASONS[reason], claim.state.revision, claim.timeMs];
@@ -97,7 +97,10 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
   parts.log.info("the snapshot is loaded", { revision, formerRevision });
 }
 
-/** Replaces the data of a standby, also by that of an unrelated cluster. Resolves to its new revision. Rejects with RaftKvError. */
+/**
+ * Implements --reload: replaces the standby's data, even if the source is an unrelated cluster. Resolves to the new
+ * revision. Rejects with RaftKvError.
+ */
 export async function reload(parts: FollowParts): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);

@@ -1,4 +1,7 @@
-/** The members of a source. Each is known by its id: it may advertise localhost, or an address that leads elsewhere from here. */
+/**
+ * Lists and probes the source's members. They are identified by id, because an advertised address, such as localhost,
+ * may lead to another server from this machine.
+ */
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
@@ -8,14 +11,14 @@ import { isPassing, Link, type Side } from "./rpc/link.ts";
 
 export const ANSWER_MS = 1000;
 
-/** Each is "" if the server has refused to tell. */
+/** The identity that a server reports. A field is "" if the server has refused to reveal it. */
 interface Answerer {
   readonly clusterId: string;
   readonly id: string;
   readonly version: string;
 }
 
-/** Resolves to the members, without the addresses that several have, or that would mean this machine instead of theirs. */
+/** Resolves to the source's members. It omits addresses that are advertised twice, and local addresses of a remote source. */
 export async function advertisedMembers(source: Link): Promise<readonly SourceMember[]> {
   const { members } = await source.call(RPCS.members, {});
   const all = members.flatMap(({ clientURLs, peerURLs }) => addressesOf([...clientURLs, ...peerURLs]));
@@ -38,7 +41,7 @@ function addressesOf(urls: readonly string[]): readonly string[] {
   return [...new Set(urls.flatMap((url) => parseUrl(url) ?? []).map(formatAddress))];
 }
 
-/** Resolves to null if no server answers at the address. "callOnce" does not log in. */
+/** Resolves to the identity of the server at the address, or to null if none answers. With "callOnce", it does not log in. */
 export async function answererAt(
   side: Side,
   address: string,
@@ -50,7 +53,10 @@ export async function answererAt(
   return answererOf(status.header, status.version);
 }
 
-/** From etcd 3.6 on, Status needs a login. The refusal of a watch still names the cluster and the member. */
+/**
+ * Identifies a server that refuses Status, as etcd 3.6 does without a login. A refused watch still names the cluster
+ * and the member.
+ */
 async function refuserAt({ dialer }: Side, link: Link): Promise<Answerer> {
   const timer = dialer.network.clock.setTimer(ANSWER_MS, () => link[Symbol.dispose]());
   const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
@@ -70,7 +76,10 @@ function answererOf(
   };
 }
 
-/** Resolves to whether every member runs etcd 3.`minor` or later. One that does not tell may be one minor version behind the others. */
+/**
+ * Resolves to whether every member runs etcd 3.`minor` or later. A member that does not report its version is assumed
+ * to be one minor version behind the connected one.
+ */
 export async function hasOnlyMembersFrom(side: Side, source: Link, minor: number): Promise<boolean> {
   const { version, header } = await source.call(STATUS_CALL, {});
   if (versionOf(version).minor !== minor) return versionOf(version).minor > minor;

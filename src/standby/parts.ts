@@ -5,19 +5,19 @@ import type { PortState } from "../net/dialing/port-probe.ts";
 import type { Budget } from "./rpc/budget.ts";
 import type { Side } from "./rpc/link.ts";
 
-/** What following and taking over need of their process. The simulator has its own. */
+/** The dependencies and settings of the agent and of a takeover. The simulator supplies simulated ones. */
 export interface FollowParts {
   readonly source: Side & { readonly budget: Budget };
   readonly standby: Side;
   readonly clock: Clock;
   readonly log: Logger;
-  /** How long a call to the standby is repeated, and the first call to a new source. */
+  /** How long calls to the standby, and the first call to a new source, are retried. */
   readonly patienceMs: number;
-  /** The pause between two comparisons. */
+  /** The pause between two comparisons of all keys of the source and the standby. */
   readonly compareEveryMs: number;
-  /** A step has about so many bytes. */
+  /** The approximate size limit of one write to the standby. */
   readonly stepBytes: number;
-  /** Rejects with RaftKvError if there is no free disk space for `bytes`. */
+  /** Creates a temporary file. Rejects with RaftKvError if there is no free disk space for `bytes`. */
   readonly createScratch: (bytes?: number) => Promise<ScratchFile>;
   readonly probePort: (address: string) => Promise<PortState>;
   /** Returns a random number above 0. */

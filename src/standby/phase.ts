@@ -1,12 +1,12 @@
 /**
- * The phase of a standby, and the only function that changes it.
+ * The phases of a standby, and `nextPhase`, the only function that changes them.
  *
- *   loading    it has no data yet, or a snapshot is replacing its data
- *   following  it copies each revision
- *   held       its source has another history, so it keeps its data until --reload
- *   fenced     a takeover has begun, so the source may refuse writes
- *   sealed     it has all of the fenced source: its cluster id, revision, users and members are those in the notes
- *   open       it has taken over
+ *  loading    The standby has no data yet, or a snapshot is replacing its data.
+ *  following  The agent copies each revision.
+ *  held       The source's history has diverged, so the standby keeps its data until --reload.
+ *  fenced     A takeover has begun, so the source may refuse writes.
+ *  sealed     The standby has everything of the fenced source, whose cluster id, revision, users and members it stores.
+ *  open       The standby has taken over, and accepts writes.
  */
 import { assert } from "../base/assert.ts";
 import { phaseOf, type Phase } from "../health/standby-phase.ts";
@@ -20,12 +20,15 @@ export type Observation =
   | { readonly kind: "parted"; readonly reason: string }
   | { readonly kind: "fencing" | "unfenced" }
   | { readonly kind: "opened"; readonly isSourceLost: boolean }
-  /** The fence stands, and the standby has everything. */
+  /** The source is fenced, and the standby has all its revisions, leases and users. */
   | { readonly kind: "copied"; readonly atMs: number }
   /** The source may have something that the standby lacks. */
   | { readonly kind: "changed" };
 
-/** Any other observation leaves the phase as it is. Only an operator who calls the source lost opens a standby that is not sealed. */
+/**
+ * The next phase for each phase and observation. An observation that is not listed leaves the phase unchanged. Only
+ * --source-is-lost opens a standby that is not sealed.
+ */
 const TRANSITIONS: Record<Phase["name"], Partial<Record<Observation["kind"], Phase["name"]>>> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },
   following: { loadBegun: "loading", parted: "held", fencing: "fenced", opened: "open" },

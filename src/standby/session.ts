@@ -1,4 +1,4 @@
-/** Copies new revisions over one connection to a source that is known to continue the standby. */
+/** A session copies new revisions over one connection, after the source has been shown to have the standby's history. */
 import { Condition } from "../backup/agent/condition.ts";
 import { expectedError, nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
@@ -22,7 +22,7 @@ import {
 } from "./users.ts";
 
 const MEASURE_MS = 1000;
-/** Between two rounds of steps. Fewer steps cost the standby less. */
+/** The minimum pause between two rounds of writes to the standby. Fewer, larger writes cost it less. */
 const GATHER_MS = 20;
 
 export type Task = (session: Session) => Promise<void>;
@@ -35,7 +35,7 @@ export class Session implements Connected {
   readonly #backlog: Backlog;
   readonly #guard: WatchGuard;
   #received: Revision;
-  /** Whether the users are unchecked so far, or there is a sign of a change that the notes may lack. */
+  /** Whether the source's users are still unchecked, or may have a change that the standby has not recorded. */
   #doubtsUsers = true;
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
@@ -51,14 +51,15 @@ export class Session implements Connected {
   }
 
   /**
-   * Only the watch runs beside `prepare`, which brings the standby to `start` at least. Then all tasks run until one ends, and this settles as that
-   * one does. Afterwards the link is closed, and no task takes another step.
+   * Runs the session. First `prepare` brings the standby to at least `start`, while the watch buffers new revisions.
+   * Then all tasks run, and the first one to end decides the result. Afterwards the connection is closed, and no task
+   * writes to the standby.
    */
   async run(prepare: Task, ...others: readonly Task[]): Promise<void> {
     await using _ = this.#backlog;
     const prepared = prepare(this);
     const later = [() => this.#apply(), () => this.#measureLag(), ...others];
-    // A snapshot that is under way is finished even without the watch, so that it has not been asked for in vain.
+    // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
     const watching = [this.#read(), this.#guardWatch()].map((task) => task.finally(() => prepared));
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
@@ -80,12 +81,12 @@ export class Session implements Connected {
     return this.#received;
   }
 
-  /** Rejects with RaftKvError when the session ends. */
+  /** Waits for `ms`. Rejects with RaftKvError if the session ends. */
   async pause(ms: number): Promise<void> {
     await this.#until(() => false, ms);
   }
 
-  /** Resolves to whether the standby has got the revision in time. Rejects as `pause`. */
+  /** Resolves to whether the standby reaches the revision within the timeout. Rejects with RaftKvError if the session ends. */
   reaches(revision: Revision, timeoutMs?: number): Promise<boolean> {
     return this.#until(() => this.claim.state.revision >= revision, timeoutMs);
   }
@@ -97,13 +98,16 @@ export class Session implements Connected {
     return revision;
   }
 
-  /** Calls `copyUsers` after the calls before, so that an older snapshot never ends the wait for a newer change. */
+  /** Copies the users after all earlier copies have ended, so that an older snapshot is never taken to contain a newer change. */
   copyUsers(effort: Effort): Promise<void> {
     this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, effort));
     return this.#lastUsersCopy;
   }
 
-  /** Gives the standby those of the revisions that it lacks. The caller has checked the users (Y7). */
+  /**
+   * Writes to the standby the revisions of the batch that it lacks. The caller must first have checked the source for
+   * changed users.
+   */
   async copy(batch: readonly Changes[]): Promise<void> {
     const { claim } = this;
     const lacking = batch.filter(({ revision }) => revision > claim.state.revision);
@@ -111,7 +115,7 @@ export class Session implements Connected {
     if (claim.state.loads === 0 || lacking[0]?.revision !== claim.state.revision + 1)
       throw this.source.failure(`revision ${claim.state.revision + 1} has not arrived`);
     const versions = lacking.flatMap(({ items }) => items);
-    // The revisions must not be lost with a source that has just failed.
+    // Errors are ignored here, because the revisions must be stored even if the source has just failed.
     const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
     await claim.step(await claim.stage([...leases, ...versions]));
     this.#condition.changed();
@@ -136,14 +140,17 @@ export class Session implements Connected {
         if (fault !== null) throw this.source.failure(fault);
       }
     } catch (error) {
-      // The next session then finds the standby far behind.
+      // A huge revision size makes the next session catch up from a snapshot instead of a watch.
       if (isTooLarge(error))
         this.claim.note({ progress: { revisionBytes: (this.#guard.revisionBytes = MAX_MESSAGE_BYTES) } });
       throw error;
     }
   }
 
-  /** Its calls may have to wait behind the chunks of a snapshot. */
+  /**
+   * Runs the check for a lagging watch. Its calls have the long timeout, because they may queue behind the chunks of a
+   * snapshot.
+   */
   #guardWatch(): Promise<void> {
     return this.#guard.run(
       () => memberPositionOf(this.source, LONG_CALL_MS),
@@ -167,23 +174,29 @@ export class Session implements Connected {
   }
 
   /**
-   * The backlog may have the last copy of the source's last revisions, but the source can no longer be asked about its users. They count as
-   * unchanged without a sign of a change: otherwise each source that fails under load would leave a standby that serves only root.
+   * Writes the remaining backlog after the connection has ended, since it may be the only copy of the source's last
+   * revisions.
+   * The source's users can no longer be checked, and count as unchanged unless there was a sign of a change. Otherwise
+   * every source that fails under load would leave a standby that serves only root.
    */
   async #drain(): Promise<void> {
     const { claim } = this;
     if (this.#backlog.steps === 0 || this.#received <= claim.state.revision) return;
     if (this.#doubtsUsers || claim.notes.users.isAwaited) {
       if (!(await checksRights(claim.standby))) return;
-      // An agent of release 0.5 ends the wait only after a snapshot.
+      // This forces a snapshot of the users, without which an agent of release 0.5 never clears `isAwaited`.
       doubtUsers(this);
-      // In a step of its own, because members serve the revisions of a step before they have its notes.
+      // The flag is stored first and separately, because members serve the revisions of a write before they apply its
+      // notes.
       await claim.save({ users: { isAwaited: true } });
     }
     while (this.#backlog.steps > 0) await this.copy(this.#backlog.take());
   }
 
-  /** Its reads also end the session at a member that has lost its leader. */
+  /**
+   * Measures and stores the lag every second. The linearizable reads also end the session if the source's member has
+   * lost its leader.
+   */
   async #measureLag(): Promise<void> {
     const { claim, source } = this;
     const seen: { readonly currentMs: number; readonly position: SourcePosition }[] = [];

@@ -1,4 +1,4 @@
-/** A snapshot of the source, in a temporary file. Nothing else has the history and the hashes of passwords. */
+/** Downloads a snapshot of the source into a temporary file. Only a snapshot has both the key history and the password hashes. */
 import { createHash } from "node:crypto";
 import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
@@ -25,13 +25,13 @@ import type { FollowParts } from "./parts.ts";
 
 const SNAPSHOT = rpc("etcdserverpb.Maintenance", "Snapshot");
 const STEP_MS = 20;
-/** At full speed, a download takes a whole core of etcd, and delays its clients. */
+/** Downloads are throttled, because at full speed one uses a whole core of etcd, and delays its clients. */
 const DOWNLOAD_BYTES_PER_MS = 40_000;
 const SLACK_MS = 2;
 
 type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
 
-/** Resolves to how long the budget has no snapshot. */
+/** Resolves to how long the agent must wait before the budget allows another snapshot. */
 export async function snapshotWaitMs({ parts, source }: Connected, use: SnapshotUse): Promise<number> {
   return parts.source.budget.snapshotWaitMs(await sizeOf(source), use);
 }
@@ -42,11 +42,11 @@ async function sizeOf(source: Link): Promise<number> {
   return Number(source.isRaftKv ? dbSizeInUse : dbSize);
 }
 
-/** Everything fails with RaftKvError. */
+/** A downloaded snapshot. Its methods fail with RaftKvError. */
 export class SourceSnapshot implements AsyncDisposable {
   readonly bolt: BoltReader;
   readonly compactedRevision: Revision;
-  /** That of the snapshot, once `items` has ended. */
+  /** The snapshot's revision. It is valid only after `items` has been read to its end. */
   revision: Revision;
   readonly #parts: FollowParts;
 
@@ -64,7 +64,7 @@ export class SourceSnapshot implements AsyncDisposable {
     try {
       await requireRoot(source);
       parts.source.budget.snapshotBegun(bytes);
-      // The agent may not survive the download.
+      // Store the snapshot's cost first, so that it counts even if the agent crashes during the download.
       await claim.save();
       await fill(file, source, parts.clock).catch((error: unknown) => {
         parts.source.budget.snapshotBroken(bytes, file.size);
@@ -80,10 +80,10 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** Resolves to the field `users` of a step, and to its note. */
+  /** Resolves to the snapshot's users and roles, encoded for the standby, and to a digest for detecting changes. */
   async users(): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
-    // etcd's buckets have no place for some hashes of RaftKV.
+    // RaftKV's own copy of the users is preferred, because etcd's buckets cannot hold some of its password hashes.
     const own = (await raftkvContent(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
     const textWith = (key: string): string =>
@@ -102,7 +102,7 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** In the order of their revisions. It pauses for the watch. */
+  /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
   async *versions(): AsyncGenerator<Version, void> {
     const { clock } = this.#parts;
     let endMs = clock.nowMs() + STEP_MS;
@@ -114,7 +114,7 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** Yields the revisions after `last`, as many at a time as a step takes. */
+  /** Yields the revisions after `last`, in batches of about `stepBytes`. */
   async *changesAfter(last: Revision): AsyncGenerator<readonly Changes[], void> {
     let [batch, bytes] = [[] as Changes[], 0];
     for await (const version of this.versions()) {

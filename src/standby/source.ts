@@ -18,7 +18,10 @@ const LIST_LIMITS = rpc("raft.Limits", "ListLimits");
 /** How long the other addresses may take after the first has answered. */
 const STRAGGLER_MS = 200;
 
-/** Resolves to the first address that has a leader. Gives up when `until` ends. Rejects with RaftKvError. */
+/**
+ * Connects to the first address of the source whose member has a leader. Gives up when `until` ends. Rejects with
+ * RaftKvError.
+ */
 export async function connectSource(side: Side, clock: Clock, until: Condition | null = null): Promise<Link> {
   try {
     return await connectToAny(side, clock, until);
@@ -32,7 +35,10 @@ export async function connectSource(side: Side, clock: Clock, until: Condition |
   }
 }
 
-/** A fence fails the health check of a load balancer. So during a takeover, the members are also called at their own addresses. */
+/**
+ * Returns how to reach the source. During a takeover, that includes the members' own addresses, because a fenced source
+ * fails a load balancer's health check.
+ */
 export function sourceSideOf(
   { source }: FollowParts,
   state: StandbyState,
@@ -78,7 +84,7 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
   const errors = (await asking).map(({ answer }) => answer).filter((answer) => answer instanceof RaftKvError);
   const why = errors.map(({ message }) => message).join("; ");
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
-  // During a takeover, a name or a balancer may have been moved to the standby already.
+  // During a takeover, a DNS name or a load balancer may already point to the standby.
   const isMoved = (error: RaftKvError): boolean => side.remembered !== undefined && isNamed(error, "standby");
   throw (
     errors.find((error): boolean => !isMoved(error) && !isPassing(error)) ??
@@ -102,12 +108,15 @@ export async function readLimits({ budget, logins, certificateName }: Side, link
 }
 
 /**
- * "stranger": another cluster. "copy": it has the id of the source, but none of its members, which still seem to be there.
- * "elsewhere": it looks like the source, but is at a new address while the former one is open.
+ * What a connection leads to, if not to the source:
+ * - "stranger": a cluster with another id.
+ * - "copy": a cluster with the source's id but none of its members, while those still seem to exist.
+ * - "elsewhere": a cluster that looks like the source, at a new address, while the old address still accepts
+ *   connections.
  */
 type Identity = "source" | "stranger" | "copy" | "elsewhere";
 
-/** Rejects with SideError. */
+/** Compares the connected cluster with the source that the standby has recorded. Rejects with SideError. */
 async function identityOf(parts: FollowParts, link: Link, state: StandbyState): Promise<Identity> {
   const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
@@ -142,7 +151,7 @@ export async function requireSource(
   );
 }
 
-/** Resolves to a text if the source of a standby that has taken over runs again; otherwise to null. */
+/** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
 export async function runningSource(side: Side, state: StandbyState): Promise<string | null> {
   const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const addresses = [...new Set([...source, ...advertised])];
@@ -151,7 +160,7 @@ export async function runningSource(side: Side, state: StandbyState): Promise<st
   return runningSourceText(state, running);
 }
 
-/** `running`: the addresses that answer with the cluster id of the source. Returns null if there are none. */
+/** Returns the warning that the former source answers at the `running` addresses, or null if there are none. */
 export function runningSourceText(state: StandbyState, running: readonly string[]): string | null {
   const phase = phaseOf(state);
   const harm =

@@ -1,4 +1,4 @@
-/** Calls the standby. All its calls may be repeated, so they go to one member after the other. */
+/** The agent's client for the standby. All its calls are idempotent, so a failed call is retried at the next member. */
 import { RaftKvError } from "../base/errors.ts";
 import { isUnknownCall } from "../client-core/meaning.ts";
 import { pause } from "../base/clock.ts";
@@ -13,7 +13,7 @@ const READ = rpc("raft.Standby", "ReadStandby");
 const RETRY_MS = 100;
 
 export class StandbyClient implements Disposable {
-  /** Of the first answer. A cluster that takes its place is not used. */
+  /** The cluster id of the first response. Later connections to a cluster with another id are rejected. */
   clusterId = "";
   readonly #parts: Pick<FollowParts, "standby" | "clock" | "patienceMs">;
   #link: Link | null = null;
@@ -29,7 +29,7 @@ export class StandbyClient implements Disposable {
     return this.call(READ, { withLeases }, withLeases ? LONG_CALL_MS : CALL_MS);
   }
 
-  /** Rejects with RaftKvError if the cluster has never been a standby. */
+  /** Resolves to the standby's state. Rejects with RaftKvError if the cluster has never been a standby. */
   async require(): Promise<StandbyState> {
     const { state } = await this.read();
     if (state === null)
@@ -37,7 +37,7 @@ export class StandbyClient implements Disposable {
     return state;
   }
 
-  /** Resolves to its cluster id in etcd's API, in hexadecimal. */
+  /** Resolves to the standby's cluster id in etcd's API, in hexadecimal. */
   async etcdClusterId(): Promise<string> {
     return (await this.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
   }
@@ -50,7 +50,7 @@ export class StandbyClient implements Disposable {
     return this.atMember((link) => link.call(method, request, timeoutMs));
   }
 
-  /** Runs `use` at a member that has every step so far. Rejects with RaftKvError. */
+  /** Runs `use` at a member that has applied all earlier writes, and retries transient errors. Rejects with RaftKvError. */
   async atMember<R>(
     use: (link: Link) => Promise<R>,
     patienceMs: number = this.#parts.patienceMs,

@@ -1,4 +1,4 @@
-/** What an agent does beside copying revisions. */
+/** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
 import { isCompacted } from "../client-core/meaning.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { Comparison } from "./comparison.ts";
@@ -11,16 +11,19 @@ import { readLimits } from "./source.ts";
 import { endFence } from "./users.ts";
 
 const LEASES_MS = 1000;
-/** The TTLs of so many leases are asked for in every round. */
+/** Up to this many leases, all TTLs are fetched again in every round. */
 const FEW_LEASES = 100;
 const FENCE_MS = 250;
 const USERS_MS = 2000;
 /** A task rests this many times as long as it has worked. */
 const REST_FACTOR = 10;
-/** A comparison may begin so much later than planned, or stand still for so long. */
+/** A comparison may start this late, or stall for this long, before it is reported as overdue. */
 const COMPARE_SLACK_MS = 60_000;
 
-/** `work` is thorough the first time, and then as often as the keys are compared. */
+/**
+ * Runs `work` periodically until the session ends. `isThorough` is true in the first round, and then at most once per
+ * `compareEveryMs`.
+ */
 async function repeat(
   session: Session,
   everyMs: number,
@@ -33,7 +36,7 @@ async function repeat(
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
     if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, REST_FACTOR * tookMs);
-    // One slow round may only have waited for an election.
+    // The pause follows the faster of the last two rounds, because one slow round may only have waited for an election.
     await session.pause(Math.max(everyMs, REST_FACTOR * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
@@ -46,7 +49,7 @@ export async function keepLeases(session: Session): Promise<void> {
   let formerMs = claim.timeMs;
   let isLogged = false;
   return repeat(session, LEASES_MS, async () => {
-    // A client can grant an id again, with another TTL.
+    // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { timeMs } = claim;
     if (known.size <= FEW_LEASES) known.clear();
     else forgetInTurn(known, formerMs, timeMs, parts.compareEveryMs);
@@ -67,7 +70,10 @@ export function keepUsers(session: Session): Promise<void> {
   return repeat(session, USERS_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
 }
 
-/** SOURCE may name only some members, and the source is lost only when all are. */
+/**
+ * Keeps the addresses of the source's members up to date. --source-is-lost must probe all members, and SOURCE may name
+ * only some.
+ */
 export function keepMembers(session: Session): Promise<void> {
   const { source, claim } = session;
   return repeat(session, USERS_MS, async () => {
@@ -98,7 +104,10 @@ export async function keepComparing(session: Session): Promise<void> {
   }
 }
 
-/** Compares all keys, and notes the verdict. If the revision is compacted meanwhile, the remaining keys are compared at a later one. */
+/**
+ * Compares all keys, and stores the result in the standby. If the revision is compacted meanwhile, the remaining keys
+ * are compared at a later one.
+ */
 export async function compare(session: Session): Promise<void> {
   const { claim, source } = session;
   const { clock, log } = session.parts;
@@ -108,7 +117,7 @@ export async function compare(session: Session): Promise<void> {
   while (!comparison.isOver) {
     try {
       await comparison.advance(revision);
-      // A comparison that begins again and again earns no more time.
+      // Only this attempt's running time extends the deadline, so a comparison that keeps restarting becomes overdue.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
       const last = claim.notes.comparison;
       const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
@@ -130,7 +139,7 @@ export async function compare(session: Session): Promise<void> {
   }
   const isFirst = claim.notes.comparison.equalMs === 0;
   log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
-  // Another member of the source may still differ.
+  // Only the member that differed can clear a recorded difference: equality with another member says nothing about it.
   const isResolved = claim.notes.comparison.differentMember === source.address;
   await claim.save({
     comparison: { equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) },

@@ -1,6 +1,10 @@
 /**
- * What the source may be asked for (Y6). Each call passes here. It adds time to a debt of its kind, and waits while that debt is too high.
- * The standby's notes have the totals and the debts, so a new agent inherits them.
+ * Limits the load that an agent puts on the source (rule Y6). Each kind of work has a debt in milliseconds, as in a
+ * leaky bucket: work adds to it, time drains it, and callers wait while it is too high. The totals and debts are stored
+ * in the standby, so a restarted agent inherits them.
+ *
+ * Example: a call that etcd writes to its log adds 1000 ms, and a debt of 30,000 ms is allowed. Of 32 such calls at
+ * once, 30 are sent immediately, one waits for 1 s, and one for 2 s.
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { Clock } from "../../base/clock.ts";
@@ -17,13 +21,13 @@ const LOG_ENTRY_MS = 1000;
 const LOG_ENTRIES_AT_ONCE = 30;
 const MIN_SNAPSHOT_MS = 5000;
 const SNAPSHOT_BYTES_PER_MS = 1024;
-/** The last one is kept for the keys. */
+/** How many snapshots may be downloaded in a burst, by purpose. Copying users leaves one in reserve for copying keys. */
 const SNAPSHOTS_AT_ONCE = { users: 3, keys: 4 } as const;
-/** Each snapshot that has achieved nothing makes the next so much dearer. */
+/** Each snapshot that was downloaded but not used multiplies the wait that the next one causes by this factor. */
 const UNUSED_FACTOR = 4;
 const FREE_SESSIONS = 3;
 const SESSION_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
-/** Of a rate limit of a RaftKV source. */
+/** The fraction of a RaftKV source's rate limits that the agent may use. */
 const LIMIT_SHARE = 0.1;
 
 export type SnapshotUse = keyof typeof SNAPSHOTS_AT_ONCE;
@@ -34,19 +38,25 @@ export interface KeySpan {
 }
 
 export interface Allowance {
-  /** For the reads that compare keys. */
+  /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
-  /** The most that one read, snapshot or session adds to its debt. */
+  /** The longest wait that a single read, snapshot or session can cause. */
   readonly maxRestMs: number;
-  /** A watch catches up at most so much. etcd decodes all of it under the lock that its writes need. */
+  /**
+   * The largest backlog that is fetched by a watch instead of a snapshot. etcd decodes the whole backlog under the lock
+   * that its writes need.
+   */
   readonly backlogBytes: number;
 }
 
 export class Budget {
   readonly allowance: Allowance;
-  /** An agent sets it. The commands of a person are counted, but only their comparisons wait. */
+  /**
+   * Whether calls and snapshots are throttled, as they are for an agent. An operator's commands are counted, but only
+   * their comparisons wait.
+   */
   isRationed = false;
-  /** Those limits of a RaftKV source that can hold for the agent. */
+  /** The rate limits of a RaftKV source that may apply to the agent's user. */
   limits: readonly Limit[] = [];
   readonly #clock: Clock;
   readonly #totals: Totals = { calls: 0, bytes: 0, logEntries: 0, snapshots: 0 };
@@ -60,7 +70,7 @@ export class Budget {
     this.allowance = allowance;
   }
 
-  /** Continues with what `save` has returned so long ago, in any process. */
+  /** Restores the state that `save` returned `ageMs` ago, possibly in another process. */
   resume(saved: SourceCost, ageMs: number): void {
     for (const name of TOTALS) this.#totals[name] += saved[name] - this.#savedTotals[name];
     for (const name of DEBTS) this.#paidAtMs.set(name, this.#clock.nowMs() + saved[name] - ageMs);
@@ -89,7 +99,7 @@ export class Budget {
     return Math.max(waitMs, this.#charge("logEntriesMs", LOG_ENTRY_MS) - LOG_ENTRIES_AT_ONCE * LOG_ENTRY_MS);
   }
 
-  /** How many calls would not wait now. */
+  /** The number of calls that can be made now without waiting. */
   get freeCalls(): number {
     return Math.max(0, CALLS_AT_ONCE - this.#debt("callsMs") / CALL_MS);
   }
@@ -98,7 +108,7 @@ export class Budget {
     this.#totals.bytes += bytes;
   }
 
-  /** Returns how fast these keys may be compared. */
+  /** Returns the reads and bytes per second that a comparison may use in this key range. */
   ratesOf(span: KeySpan): { readonly reads: number; readonly bytes: number } {
     const limits = this.limits.filter(({ prefix }) => overlaps(span, prefix));
     const shareOf = (rate: "readsPerSecond" | "readBytesPerSecond"): number =>
@@ -130,7 +140,7 @@ export class Budget {
     if (this.isRationed) this.#owe("snapshotsMs", this.#snapshotMs(bytes, this.#unusedSnapshots++));
   }
 
-  /** Takes back the part of the last snapshot that the source has not sent. */
+  /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
   snapshotBroken(bytes: number, receivedBytes: number): void {
     const unused = this.#unusedSnapshots - 1;
     if (this.isRationed)
@@ -145,7 +155,10 @@ export class Budget {
     return this.#debt("sessionsMs");
   }
 
-  /** A session counts as failed until the standby has caught up, so an agent that is killed backs off, too. */
+  /**
+   * Records the start of a session. It counts as failed until the standby has caught up, so that an agent in a crash
+   * loop also backs off.
+   */
   sessionBegun(): void {
     const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - FREE_SESSIONS));
     this.#owe("sessionsMs", Math.min(restMs, this.allowance.maxRestMs));
@@ -161,7 +174,7 @@ export class Budget {
     return Math.min(ms, this.allowance.maxRestMs);
   }
 
-  /** Returns the new debt. */
+  /** Adds `ms` to a debt and returns the new debt. Returns 0 if calls are not throttled. */
   #charge(name: Debt, ms: number): number {
     if (!this.isRationed) return 0;
     this.#owe(name, ms);

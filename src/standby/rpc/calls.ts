@@ -1,4 +1,4 @@
-/** The calls of etcd's API that are made to both sides. */
+/** Helpers for the calls of etcd's API that go to both the source and the standby. */
 import { RaftKvError } from "../../base/errors.ts";
 import { isNamed } from "../../client-core/meaning.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -9,15 +9,18 @@ export type Callee = Pick<Link, "call">;
 
 export const STATUS_CALL = rpc("etcdserverpb.Maintenance", "Status");
 
-/** Only root may call it, so it makes a link log in. etcd writes it to its log. */
+/** Only root may call UserList, so calling it forces a login. etcd writes the call to its log. */
 export const USER_LIST = rpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;
 
-/** No rate limit of RaftKV counts the read of a missing key that ends like this. */
+/** RaftKV's rate limits exempt reads of a missing key that ends in "health". */
 const UNLIMITED_KEY = Buffer.from("raftkv-follow/health");
 
-/** A linearizable read. The member then has every acknowledged change, also of leases, users, members and alarms. */
+/**
+ * Resolves to the current revision by a linearizable read. Afterwards, the member has applied every acknowledged
+ * change, including those of leases, users, members and alarms.
+ */
 export async function latestRevision(source: Callee): Promise<Revision> {
   return revisionOf(await source.call(RPCS.range, { key: UNLIMITED_KEY, count_only: true }));
 }
@@ -27,7 +30,7 @@ export async function countKeys(side: Callee, revision: Revision): Promise<numbe
   return Number((await side.call(RPCS.range, request, LONG_CALL_MS)).count);
 }
 
-/** Resolves to whether authentication is enabled. A login that fails is no entry in etcd's log. */
+/** Resolves to whether authentication is enabled. It tries an empty login, because a failed login adds no entry to etcd's log. */
 export async function asksForLogin(source: Link): Promise<boolean> {
   const answer = await source.callOnce(RPCS.authenticate, {}).catch((error: unknown) => error);
   if (isNamed(answer, "authOff")) return false;
@@ -40,7 +43,7 @@ export async function requireRoot(source: Link): Promise<void> {
   if (source.isRaftKv || (await asksForLogin(source))) await source.call(USER_LIST, {});
 }
 
-/** Of etcd 3. */
+/** Parses an etcd version such as "3.5.18". The major version is assumed to be 3. */
 export function versionOf(text: string): { readonly minor: number; readonly patch: number } {
   const [, minor = 0, patch = 0] = text.split(".").map((part) => Number.parseInt(part));
   return { minor, patch };

@@ -36,8 +36,9 @@ export class Compacted extends RaftKvError {
 }
 
 /**
- * Yields the revisions after `last`. Ends only by throwing: Compacted, or SideError.
- * `inFragments` limits the size of a message. It is not for a source: etcd takes quadratic time to split many events.
+ * Yields the revisions after `last`. Ends only by throwing Compacted or SideError.
+ * `inFragments` limits the size of a message. Never set it for the source: etcd takes quadratic time to split many
+ * events.
  */
 export async function* changesAfter(
   link: Link,
@@ -74,7 +75,7 @@ function checkedRevisionOf(link: Link, response: Buffer): Revision {
   throw compacted > 0 ? new Compacted(Number(compacted)) : link.failure(`the watch has ended: ${why}`);
 }
 
-/** In these versions, a watch that catches up from exactly the compacted revision silently lacks its deletions. */
+/** Returns whether this etcd version silently omits deletions from a watch that starts exactly at the compacted revision. */
 function losesCompactedDeletions(version: string): boolean {
   const { minor, patch } = versionOf(version);
   return minor < 4 || (minor === 4 && patch < 36) || (minor === 5 && patch < 18);

@@ -9,13 +9,16 @@ import { rpc, RPCS } from "../../client-core/rpcs.ts";
 import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
 
 const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
-/** "RAFT", in the upper half of the id. */
+/** The ASCII bytes "RAFT". In the upper half of an alarm's member id, they mark the alarm as a fence. */
 const MARK = 0x52414654n;
 
 export const FENCE_IS_OFF =
   "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
 
-/** Each standby has its own, so that two cannot take over one source. "": that of a move in place. */
+/**
+ * Returns the member id for a standby's fence alarm. Each standby has its own, so that two cannot take over one source.
+ * An in-place migration from etcd passes "".
+ */
 export function fenceOf(standbyId: string): bigint {
   return (MARK << 32n) | BigInt(crc32(standbyId));
 }
@@ -24,7 +27,7 @@ export function isFence(memberId: bigint): boolean {
   return memberId >> 32n === MARK;
 }
 
-/** Resolves to the member ids of the alarms CORRUPT. etcd's own call for them would write to its log. */
+/** Resolves to the member ids of the CORRUPT alarms. It parses Status, because etcd writes each Alarm call to its log. */
 export async function alarmsOf(source: Callee): Promise<readonly bigint[]> {
   await latestRevision(source);
   const { errors } = await source.call(STATUS_CALL, {});
@@ -48,7 +51,10 @@ export async function setFence(source: Callee, memberID: bigint, isRaised: boole
   await source.call(ALARM, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
 }
 
-/** Up to etcd 3.5, a change of the alarm NOSPACE turns the fence off, although it stays listed. No lease has the id 0, so this changes nothing. */
+/**
+ * Resolves to whether the fence is in effect, by revoking lease 0, which never exists. Up to etcd 3.5, a change of the
+ * NOSPACE alarm disables the fence, although it stays listed.
+ */
 export async function refusesWrites(source: Callee): Promise<boolean> {
   const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);
   if (isNamed(answer, "corrupt")) return true;

@@ -1,4 +1,7 @@
-/** One connection to the source or to the standby. It is never made again: the next process at the address may have another history. */
+/**
+ * One connection to the source or to the standby. It never reconnects, because the next process at the address may have
+ * another history.
+ */
 import { Condition } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
@@ -12,23 +15,26 @@ import type { Rpc } from "../../net/wire/rpc.ts";
 import type { Budget, KeySpan } from "./budget.ts";
 
 export const CALL_MS = 3000;
-/** For calls that carry data, or count all keys. */
+/** The timeout for calls that carry data, or count all keys. */
 export const LONG_CALL_MS = 30_000;
 export const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
 const WINDOW_BYTES = 4 * 1024 * 1024;
 const SILENCE_MS = 5000;
 
-/** What a key costs the source besides its bytes. */
+/** The fixed overhead charged for reading one key from the source, in addition to its size. */
 const KEY_COST_BYTES = 256;
-/** The calls of `raftkv follow` that etcd writes to its log, unless they are logins without a name. RaftKV writes only the last two. */
+/**
+ * Matches the calls of `raftkv follow` that etcd writes to its Raft log, except for logins without a name. RaftKV logs
+ * only Alarm and LeaseRevoke.
+ */
 const LOGGED = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
-/** The others are "failedPrecondition". */
+/** Maps the class of a gRPC error to the code of a SideError. Unlisted classes become "failedPrecondition". */
 const CODES: Partial<Record<Meaning["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
-  // The next session reads the leases again.
+  // An expired lease is worth a retry, because the next session reads the leases again.
   leaseExpired: "unavailable",
 };
 
@@ -40,18 +46,18 @@ const HOW_TO_LOG_IN = {
 
 export interface Side {
   readonly name: "source" | "standby";
-  /** "host:port" */
+  /** The cluster's addresses, each as "host:port". */
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
   readonly logins: () => Promise<readonly Account[]>;
-  /** The following are only for a source. */
+  /** Limits the load on the cluster. Only the source has this field and the following ones. */
   readonly budget?: Budget;
   /** The common name of the client certificate, which is the user of calls without a login. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
   readonly metrics?: (address: string) => Promise<string>;
-  /** Where its members were when it was last seen. They are tried if `addresses` fail. */
+  /** The source's last known cluster id and member addresses, which are tried if `addresses` fail. */
   readonly remembered?: { readonly clusterId: string; readonly addresses: readonly string[] };
 }
 
@@ -61,7 +67,7 @@ export function costOf({ key, value }: KeyValue): number {
   return KEY_COST_BYTES + key.length + value.length;
 }
 
-/** Its code is "unavailable" if another attempt or another member may succeed. */
+/** A failed call to the source or the standby. The code is "unavailable" if a retry or another member may succeed. */
 class SideError extends RaftKvError {
   constructor({ name }: Side, address: string, status: GrpcError) {
     const code = isDenial(status)
@@ -86,15 +92,15 @@ export function isTooLarge(error: unknown): boolean {
   return ending?.status === STATUS.resourceExhausted && ending.reason === null;
 }
 
-/** Everything rejects with SideError. */
+/** A connection to one member. All its calls reject with SideError. */
 export class Link implements Disposable {
   readonly address: string;
-  /** That of etcd's API, in hexadecimal; "" before the first answer. */
+  /** The cluster id from etcd's response headers, in hexadecimal, or "" before the first response. */
   clusterId = "";
   isRaftKv = false;
   /** Whether the last call of `metric` has found a value. */
   hasMetrics = false;
-  /** Whether no member has an older minor version than this one; null: not asked yet. */
+  /** Caches whether no member runs an older minor version than the connected one. It is null until checked. */
   isOldest: boolean | null = null;
   readonly budget: Budget | null;
   readonly #side: Side;
@@ -124,7 +130,7 @@ export class Link implements Disposable {
     });
   }
 
-  /** Whether its calls have neither a login nor a certificate with a name. */
+  /** Whether this connection has neither a login token nor a client certificate with a user name. */
   get isAnonymous(): boolean {
     return this.#login.token === null && !this.#side.certificateName;
   }
@@ -141,7 +147,7 @@ export class Link implements Disposable {
     );
   }
 
-  /** Reads keys for a comparison, at the pace of the budget. */
+  /** Reads keys for a comparison, after waiting for the budget's limit on reads. */
   async read(
     request: KeySpan & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
@@ -154,7 +160,7 @@ export class Link implements Disposable {
     return kvs;
   }
 
-  /** Resolves to null if the server does not show this metric. */
+  /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async metric(name: string): Promise<number | null> {
     await this.#wait(this.budget?.call(false));
     const text = (await this.#side.metrics?.(this.address)) ?? "";
@@ -165,7 +171,7 @@ export class Link implements Disposable {
     return Number.isNaN(value) ? null : value;
   }
 
-  /** Yields the encoded responses to one request. It uses the login of the calls before. */
+  /** Yields the encoded responses of a streaming call. It does not log in, but uses the token of earlier calls. */
   async *stream<Request>(
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
@@ -177,7 +183,7 @@ export class Link implements Disposable {
     }
   }
 
-  /** Throws if a frontend or a proxy has gone over to another cluster. */
+  /** Throws if the cluster id differs from earlier responses, as when a frontend or a proxy has switched clusters. */
   requireCluster(id: bigint): void {
     if (id === 0n) return;
     const text = BigInt.asUintN(64, id).toString(16);
@@ -194,7 +200,7 @@ export class Link implements Disposable {
     this.#transport[Symbol.dispose]();
   }
 
-  /** As `call`, but never logs in. */
+  /** Sends one call. Unlike `call`, it does not log in and retry when the call is denied. */
   async callOnce<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: Request,

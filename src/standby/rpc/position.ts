@@ -1,19 +1,22 @@
-/** How far the source has come, by figures that cost it nothing. */
+/**
+ * Reads the source's position (term, applied index, revision and database size) with cheap calls, and estimates
+ * backlogs from it.
+ */
 import type { SourcePosition } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { CALL_MS, type Link } from "./link.ts";
 
-/** What a small revision costs a watch that catches up. */
+/** The minimum size assumed for a revision when the backlog of a watch is estimated. */
 const MIN_REVISION_BYTES = 1024;
-/** For an estimate that the size of the database cannot confirm. */
+/** The safety factor for a backlog estimate that the growth of the database cannot confirm. */
 const CAUTION = 4;
 
-/** Rejects with SideError. */
+/** Resolves to the source's position, with the revision from a linearizable read. Rejects with SideError. */
 export async function positionOf(source: Link): Promise<SourcePosition> {
   return { ...(await memberPositionOf(source, CALL_MS)), revision: await latestRevision(source) };
 }
 
-/** As `positionOf`, but the member does not ask its leader. */
+/** Resolves to the connected member's local position, which may be behind its leader's. */
 export async function memberPositionOf(source: Link, timeoutMs: number): Promise<SourcePosition> {
   const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
   return {
@@ -25,7 +28,7 @@ export async function memberPositionOf(source: Link, timeoutMs: number): Promise
   };
 }
 
-/** Estimates the bytes of the last `revisions` before `now`. `revisionBytes`: what one has had lately. */
+/** Estimates the total bytes of the last `revisions` revisions before `now`. `revisionBytes` is the recent mean size of one. */
 export function backlogBytes(
   former: SourcePosition | null,
   now: SourcePosition,
@@ -34,12 +37,15 @@ export function backlogBytes(
 ): number {
   if (revisions <= 0) return 0;
   const expected = revisions * Math.max(revisionBytes, MIN_REVISION_BYTES);
-  // Members differ in size, and a compaction hides growth.
+  // Database sizes cannot be compared between members, or across a compaction.
   if (former?.member !== now.member || now.bytes < former.bytes) return CAUTION * expected;
   return Math.max(expected, now.bytes - former.bytes);
 }
 
-/** A restore needs an election, so it is unlikely within one term. */
+/**
+ * Returns whether the source is still in the same term. A restore causes an election, so it is then unlikely to have
+ * happened.
+ */
 export function hasSameLeader(former: SourcePosition | null, now: SourcePosition): boolean {
   return former?.term === now.term && former.index <= now.index;
 }

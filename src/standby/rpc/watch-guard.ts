@@ -5,15 +5,15 @@ import type { SourcePosition } from "../../net/wire/wire.ts";
 import { bytesOf, type Changes } from "./changes.ts";
 import { backlogBytes } from "./position.ts";
 
-/** The watch has so long to deliver a revision that the source has reported. */
+/** The time that the watch has to deliver a revision that the source has reported. */
 const ROUND_MS = 1000;
-/** If a round ends so much too late, the process has stood still, and the backlog is unknown. */
+/** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
 const STANDSTILL_MS = 2000;
-/** The mean size of a revision is that of about so many. */
+/** The moving average of the revision size spans about this many revisions. */
 const MEAN_OF = 64;
 
 export class WatchGuard {
-  /** What a revision has had lately. */
+  /** The moving average of the size of a revision. */
   revisionBytes = 0;
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
@@ -25,7 +25,10 @@ export class WatchGuard {
     this.#maxBacklogBytes = maxBacklogBytes;
   }
 
-  /** Ends only when one of the two functions rejects. */
+  /**
+   * Polls the source's position to determine which revision the watch must have reached. Ends only when `position` or
+   * `pause` rejects.
+   */
   async run(position: () => Promise<SourcePosition>, pause: (ms: number) => Promise<void>): Promise<never> {
     for (let former: SourcePosition | null = null; ;) {
       const now = await position();

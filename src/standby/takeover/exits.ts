@@ -1,4 +1,7 @@
-/** The other ends of a takeover: the source takes writes again, or the standby opens without it. */
+/**
+ * Implements --abort, which lets the source accept writes again, and --source-is-lost, which opens the standby without
+ * the source.
+ */
 import { hasStaleUsers } from "../../auth/stale-users.ts";
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
@@ -16,12 +19,12 @@ import type { StandbyClient } from "../standby-client.ts";
 import { endFence, fenceSuspendsRights } from "../users.ts";
 import { NOT_COPIED, planWhenOpen, UNCHECKED_RIGHTS, type Plan } from "./plan.ts";
 
-/** More revisions than a source makes in a day. */
+/** How far the revision jumps when the source is lost: more revisions than a source creates in a day. */
 const BUMP = 1_000_000_000;
-/** Within this time, an agent that reaches the source says so. */
+/** An agent that still reaches the source records that in the standby within this time. */
 const REPORT_MS = 1500;
 
-/** Resolves to what was achieved. Rejects with RaftKvError. */
+/** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */
 export async function abortTakeover(parts: FollowParts, standby: StandbyClient): Promise<string> {
   const state = await standby.require().catch((error: unknown) => {
     const { code, message } = expectedError(error);
@@ -66,7 +69,7 @@ async function usersWarning(connected: Connected): Promise<string> {
     : ` ${UNCHECKED_RIGHTS} None has changed.`;
 }
 
-/** Rejects with RaftKvError if the source shows any life. */
+/** Plans a takeover with --source-is-lost. Rejects with RaftKvError if there is any sign that the source still runs. */
 export async function planWithLostSource(parts: FollowParts, standby: StandbyClient): Promise<Plan> {
   const before = await standby.require();
   if (before.isOpen) return planWhenOpen(parts, before);
@@ -126,7 +129,7 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   return { lines: lines.filter((line) => line !== false), run };
 }
 
-/** Resolves to those addresses at which a server other than the standby answers, if only with an error of its own. */
+/** Resolves to the addresses at which a server other than the standby responds, even if with an error. */
 export async function answering(
   { source }: FollowParts,
   standby: StandbyClient,
@@ -137,7 +140,10 @@ export async function answering(
   return addresses.filter((_, at) => (answerers[at]?.clusterId ?? ownId) !== ownId);
 }
 
-/** Resolves to those addresses of members at which a process ends a connection at once, as one does that lacks a certificate. */
+/**
+ * Resolves to the addresses at which a process accepts a connection and closes it at once, as a server does if the
+ * client lacks a certificate.
+ */
 async function rejecting(
   { source, clock, probePort }: FollowParts,
   addresses: readonly string[],

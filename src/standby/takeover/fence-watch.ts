@@ -1,4 +1,7 @@
-/** Watches the fence of a takeover, which may have been interrupted. It goes on while the standby is down. */
+/**
+ * Lets the agent detect that somebody has lifted the source's fence, even if the takeover command was interrupted or
+ * the standby is down.
+ */
 import type { Condition } from "../../backup/agent/condition.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
@@ -11,12 +14,12 @@ import { connectSource, sourceSideOf } from "../source.ts";
 const POLL_MS = 250;
 
 export class FenceWatch {
-  /** The last one that the agent has read. */
+  /** The standby's state as the agent last read it. */
   state: StandbyState | null = null;
-  /** Whether the fence was missing although that state is sealed. The agent resets it. */
+  /** Whether the source was seen without its fence while the standby was in the phase "sealed". The agent resets the flag. */
   isLifted = false;
 
-  /** Resolves when `until` ends. */
+  /** Polls the fence whenever the standby is in the phase "sealed". Resolves when `until` ends. */
   async run(parts: FollowParts, fence: bigint, until: Condition): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))
       if (this.state && this.#isDue())

@@ -1,4 +1,4 @@
-/** What a takeover checks, and tells the operator, before it changes any data or raises a fence. */
+/** Checks the preconditions of a takeover, and describes it to the operator, before any data changes or the source is fenced. */
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
@@ -16,7 +16,7 @@ import type { StandbyClient } from "../standby-client.ts";
 import { fenceSuspendsRights, FROZEN_USERS, lacksUsers } from "../users.ts";
 import { RESTART_MS, survey, type StopCheck } from "./stop-check.ts";
 
-/** A standby that needs longer for the source's present revision is behind. */
+/** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
 export const CATCH_UP_MS = 3000;
 export const POLL_MS = 100;
 
@@ -33,11 +33,11 @@ const STEPS = [
 ];
 
 export interface Plan {
-  /** What the operator must agree to. Empty: nothing. */
+  /** The text that the operator must confirm. It is empty if no confirmation is needed. */
   readonly lines: readonly string[];
   /**
-   * Resolves to what was achieved. `tell` gets what the operator must know meanwhile. `ask`, if the operator can answer, resolves to
-   * whether they agree. Rejects with RaftKvError.
+   * Executes the plan, and resolves to its final message. `tell` prints progress. `ask` puts a yes-or-no question to
+   * the operator, and is absent if nobody can answer. Rejects with RaftKvError.
    */
   run(tell: (line: string) => void, ask?: (question: string) => Promise<boolean>): Promise<string>;
 }
@@ -48,14 +48,17 @@ export interface Planner {
   readonly stops: StopCheck;
 }
 
-/** Rejects with RaftKvError if the source has returned. */
+/** Returns an empty plan for a standby that has already taken over. Rejects with RaftKvError if the source runs again. */
 export async function planWhenOpen(parts: FollowParts, state: StandbyState): Promise<Plan> {
   const problem = await runningSource(parts.source, state);
   if (problem !== null) throw refusal(`the standby has already taken over, but ${problem}`);
   return { lines: [], run: async () => "The standby has already taken over." };
 }
 
-/** Rejects with RaftKvError if the standby must not take over. */
+/**
+ * Resolves to the plan's text, and to whether the source is reachable. Rejects with RaftKvError if the standby must not
+ * take over.
+ */
 export async function planTakeover(
   planner: Planner,
   state: StandbyState,
@@ -82,7 +85,8 @@ async function linesWithSource(
   await requireSource(parts, source, state);
   const fence = fenceOf(standby.clusterId);
   const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
-  // A later attempt may find the source stopped, and must know of this.
+  // Record a lifted fence or a changed source now, because a later attempt may find the source stopped, and could not
+  // see either.
   if (phaseOf(state).name === "sealed") {
     const claim = { state, notes };
     if (!isFenced || (await hasChanged({ parts, source, claim })))
@@ -95,7 +99,7 @@ async function linesWithSource(
     throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
   if (notes.users.isFrozen && !isFenced)
     throw refusal(`${FROZEN_USERS}. Check those of the source, and then run "raftkv follow run --reload"`);
-  // Behind its own fence, a takeover catches up by itself.
+  // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
   if (!isFenced) await requireRevision(planner, revision);
   const members = await survey(parts, source, notes.source.members);
   const lines = [
@@ -127,7 +131,7 @@ async function linesWithoutSource(
       : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
-  // A majority that runs could take writes unseen.
+  // A majority that still runs could be accepting writes that this command cannot see.
   if (2 * (await stops.doubts(members)).filter((doubt) => doubt === "runs").length > members.length)
     throw error;
   return [
@@ -147,7 +151,10 @@ async function requireRevision({ parts: { clock }, standby }: Planner, wanted: n
   }
 }
 
-/** Compares the source with the fingerprint that a seal stands for. The fence stops no change of users or members. */
+/**
+ * Resolves to whether the source has another revision, other users or new members, compared with what the standby has
+ * stored. The fence does not prevent changes of users or members.
+ */
 export async function hasChanged(seen: Looking): Promise<boolean> {
   const { source, claim } = seen;
   if ((await latestRevision(source)) !== claim.state.revision) return true;

@@ -1,6 +1,9 @@
 /**
- * Finds out whether the members of a source are stopped (Y5). A port that refuses connections proves that only if connections from here get
- * to the member, so the ports are tried while the source still runs.
+ * Checks whether the source's members are stopped (rule Y5). A refused connection shows that only if the address leads
+ * to the member from this machine, so the ports are first probed while the source still runs.
+ *
+ * Example: a member's ports close at second 0, so without the operator's confirmation it counts as stopped at second
+ * 30. If a supervisor restarts it at second 20, it must next stay down for 3 * 20 = 60 s.
  */
 import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -10,14 +13,26 @@ import type { Link } from "../rpc/link.ts";
 import { advertisedMembers, answererAt } from "../members.ts";
 import type { FollowParts } from "../parts.ts";
 
-/** etcd closes its client ports first, renews leases on open streams for about 7 s, and closes its peer port last. */
+/**
+ * How long a stopping member may still serve clients. etcd closes its client ports first, renews leases on open streams
+ * for about 7 s, and closes its peer port last.
+ */
 const DRAINING_MS = 15_000;
-/** Longer than systemd, Docker and the kubelet wait before their first restarts. */
+/**
+ * How long a member must stay down to count as stopped: longer than systemd, Docker and the kubelet wait before a first
+ * restart.
+ */
 export const RESTART_MS = 30_000;
-/** The kubelet doubles its wait with each restart. */
+/**
+ * After a member has restarted, members must stay down for this multiple of its downtime. The kubelet doubles its wait
+ * each time.
+ */
 const RETURN_FACTOR = 3;
 
-/** Resolves to the members with the addresses that will show their end. What `earlier` has seen still counts. */
+/**
+ * Resolves to the source's members, each with the addresses that are reachable from here, and so can show later that it
+ * has stopped. The members and addresses in `earlier` are kept.
+ */
 export async function survey(
   parts: FollowParts,
   source: Link,
@@ -32,7 +47,8 @@ export async function survey(
     const clientAddresses = [...new Set(found.flatMap((each) => each.clientAddresses))];
     const peerAddresses = [...new Set(found.flatMap((each) => each.peerAddresses))];
     const merged = { id: member.id, name: member.name, clientAddresses, peerAddresses };
-    // A member that is down already is taken to be as visible as the majority.
+    // A member that is already down keeps its advertised addresses if the peer ports of a majority are reachable from
+    // here.
     return clientAddresses.length + peerAddresses.length > 0 || !arePeersVisible ? merged : member;
   });
   return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];
@@ -50,7 +66,10 @@ async function seenOf({ source, probePort }: FollowParts, member: SourceMember):
   };
 }
 
-/** No peer calls a lone member, so its peer URL is often the default, and any process of this machine may have that port. */
+/**
+ * Returns the addresses to probe. It omits a local peer address of a one-member cluster: that is often an unused
+ * default, and any process on this machine may have the port.
+ */
 function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
   const peers = member.peerAddresses.filter((address) => all.length > 1 || !isLocalAddress(address));
   return [...new Set([...member.clientAddresses, ...peers])];
@@ -63,17 +82,17 @@ export const DOUBTS = {
   recent: "is down, but may be restarted",
 } as const;
 
-/** null: the member is stopped. */
+/** Why a member does not count as stopped yet, or null if it does. */
 export type Doubt = keyof typeof DOUBTS | null;
 
 export class StopCheck {
-  /** Gets what the operator must know. */
+  /** Prints a message for the operator. */
   tell: (line: string) => void = () => {};
   readonly #parts: FollowParts;
   readonly #vouched: readonly string[];
-  /** By member id. */
+  /** The time since which each member has been down, by member id. */
   readonly #closedSinceMs = new Map<string, number>();
-  /** The ids of the members that have run since the operator last spoke. */
+  /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #seenRunning = new Set<string>();
   #isConfirmed = false;
   #restartMs = RESTART_MS;
@@ -84,13 +103,16 @@ export class StopCheck {
     this.#vouched = vouched;
   }
 
-  /** The operator says that the members which are down now stay down. */
+  /** Records the operator's confirmation that the members that are down now will stay down. */
   confirm(): void {
     this.#isConfirmed = true;
     this.#seenRunning.clear();
   }
 
-  /** Returns the lines of a plan. Throws RaftKvError if a vouched name is not among the members. */
+  /**
+   * Returns a line for each member that explains when it counts as stopped. Throws RaftKvError if --stopped names an
+   * unknown member.
+   */
   describe(members: readonly SourceMember[]): readonly string[] {
     const unknown = this.#vouched.find(
       (each) => !members.some(({ id, name }) => each === id || each === name),
@@ -124,7 +146,7 @@ export class StopCheck {
     const { clock, probePort } = this.#parts;
     const ports = await Promise.all(addresses.map((address) => this.#portOf(member, address)));
     if (ports.includes("open")) return this.#sawOpen(member, ports.includes("refused"));
-    // The operator's word counts only where nothing can be seen.
+    // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
     if (!areRefused(ports) && !this.#isVouchedFor(member)) {
       this.#closedSinceMs.delete(member.id);
       return "unseen";
@@ -151,7 +173,10 @@ export class StopCheck {
     return "runs";
   }
 
-  /** Another server at the member's address says nothing of the member: its name may have been moved. */
+  /**
+   * Probes one port of a member. Resolves to "unknown" if another server answers, because the DNS name may have been
+   * moved while the member still runs.
+   */
   async #portOf({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
     const port = await this.#parts.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;

@@ -38,9 +38,12 @@ import {
 } from "./plan.ts";
 import { DOUBTS, RESTART_MS, StopCheck, survey } from "./stop-check.ts";
 
-/** Within this time, an agent that has seen a lifted fence says so. */
+/** An agent that has seen the fence lifted records that in the standby within this time. */
 const OTHERS_MS = 1500;
-/** An election or a restart of the source hides its fence for less. While no member can be reached, any time is too long. */
+/**
+ * How long the fence may go unchecked while a majority of the source may run. An election or a restart takes less. If
+ * no member can be reached, no unchecked time is tolerated.
+ */
 const UNSEEN_MS = 15_000;
 
 type Ask = Parameters<Plan["run"]>[1];
@@ -52,14 +55,14 @@ export class Takeover implements Disposable {
   readonly #condition: Condition;
   #source: Link | null = null;
   #tell: (line: string) => void = () => {};
-  /** Whether this run has seen its fence. */
+  /** Whether this command has raised the fence, or seen it at the source. */
   #wasFenced = false;
-  /** Whether the operator knows that the source may be stopped. */
+  /** Whether the operator has been told to stop the source. */
   #hasAsked = false;
   /** For how long a majority may have served since the fence was last seen. */
   #unseenMs = 0;
 
-  /** `stopped`: see StopCheck. */
+  /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
   constructor(parts: FollowParts, standby: StandbyClient, stopped: readonly string[]) {
     this.#parts = parts;
     this.#standby = standby;
@@ -67,7 +70,7 @@ export class Takeover implements Disposable {
     this.#condition = new Condition(parts.clock);
   }
 
-  /** Rejects with RaftKvError if the standby must not take over. */
+  /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
   async plan(): Promise<Plan> {
     const [parts, standby] = [this.#parts, this.#standby];
     const state = await standby.require();
@@ -116,7 +119,8 @@ export class Takeover implements Disposable {
       const { clock } = this.#parts;
       const read = (): Promise<StandbyState | null> => this.#standby.require().catch(nullIfExpected);
       let now = await read();
-      // A command that confirms the stop may have to wait for the source's open streams.
+      // A second command with --stopped may have taken the claim. Give it time to open the standby, since it may be
+      // waiting for the source's streams to end.
       for (
         const endMs = clock.nowMs() + RESTART_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
@@ -185,7 +189,7 @@ export class Takeover implements Disposable {
         throw refusal(FENCE_IS_OFF);
       }
       if (await hasChanged(session)) await this.#unseal(claim);
-      // While no takeover ran, the fence may have been down.
+      // The first round always copies, because the fence may have been lifted for a while before this command began.
       if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
       else claim.observe({ kind: "copied", atMs });
       this.#unseenMs = 0;
@@ -194,7 +198,7 @@ export class Takeover implements Disposable {
     }
   }
 
-  /** Everything that can take long comes before the fence. */
+  /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
   async #raiseFence(session: Session, fence: bigint): Promise<void> {
     const { parts, source, claim } = session;
     await endFence(session);
@@ -207,7 +211,8 @@ export class Takeover implements Disposable {
     const members = await survey(parts, source, []);
     const revision = await session.sourceRevision();
     if (!(await session.reaches(revision, CATCH_UP_MS))) throw behind(claim.state.revision, revision);
-    // Once the fence stands, a change of users cannot be told from one that needed no rights.
+    // Check the users once more: after fencing, a legitimate change cannot be told from one that bypassed permission
+    // checks.
     if (await lacksUsers(session)) await session.copyUsers("final");
     await claim.save({ source: { members } }, { kind: "fencing" });
     await setFence(source, fence, true);
