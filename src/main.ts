@@ -5,9 +5,9 @@ import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
 import { dispatch } from "./cli/dispatch.ts";
-import { failed, type Job, type Service } from "./cli/shared/result.ts";
+import { failureResult, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
-import { isDamage } from "./base/errors.ts";
+import { isCorruptionError } from "./base/errors.ts";
 import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { selfCommand } from "./base/process/self-command.ts";
@@ -16,7 +16,7 @@ import { hasOption } from "./cli/has-option.ts";
 
 /** The pause before a restart. It lets the log flush, and keeps recurring damage from causing a busy loop. */
 const RESTART_PAUSE_MS = 500;
-const UNSAFE = "stopping because it is not safe to continue";
+const UNSAFE_STOP_MESSAGE = "stopping because it is not safe to continue";
 const NO_JIT =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
@@ -33,7 +33,7 @@ async function main(): Promise<void> {
     await print(result.output, asJson);
     process.exit(result.exitCode);
   } catch (error) {
-    const { exitCode, output } = failed(error);
+    const { exitCode, output } = failureResult(error);
     // If the error cannot be printed, the exit code still reports the failure.
     await print(output, asJson).catch(() => {});
     process.exit(exitCode);
@@ -43,7 +43,7 @@ async function main(): Promise<void> {
 /** Runs the job until it ends, or soon after a signal. Returns the exit code. */
 async function runJob(job: Job, asJson: boolean): Promise<number> {
   const signal = firstSignal();
-  const { output, exitCode } = await job.run(signal).catch(failed);
+  const { output, exitCode } = await job.run(signal).catch(failureResult);
   await print(output, asJson);
   return signal.aborted && job.ownsExitCode !== true ? Number(signal.reason) : exitCode;
 }
@@ -51,7 +51,7 @@ async function runJob(job: Job, asJson: boolean): Promise<number> {
 /** Runs the service until a signal arrives or it ends by itself. Returns the exit code. */
 async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
   const log = createLogger(service.name);
-  exitOnBugs((error) => logEnd(log, "stopping because of a bug", error));
+  exitOnBugs((error) => logFatal(log, "stopping because of a bug", error));
   const socketName = process.env["NOTIFY_SOCKET"];
   const notifySocket = takeNotifySocket();
   if (lacksJit()) log.warn(NO_JIT);
@@ -61,7 +61,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
     using _ = extendStartTimeout(notifySocket);
     running = await service.start(signal);
   } catch (error) {
-    if (error instanceof NeedsRebuildError) await startAgain(log, error, signal);
+    if (error instanceof NeedsRebuildError) await restartProcess(log, error, signal);
     if (signal.aborted) return 0;
     throw error;
   }
@@ -78,10 +78,10 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
       );
   }
   try {
-    await Promise.race([running.stopped, aborted(signal)]);
+    await Promise.race([running.stopped, untilAborted(signal)]);
   } catch (error) {
-    if (error instanceof NeedsRebuildError) await startAgain(log, error, signal);
-    logEnd(log, UNSAFE, error);
+    if (error instanceof NeedsRebuildError) await restartProcess(log, error, signal);
+    logFatal(log, UNSAFE_STOP_MESSAGE, error);
     return 1;
   }
   await running.stop();
@@ -89,7 +89,7 @@ async function serve(service: Service, asJson: boolean): Promise<0 | 1> {
 }
 
 /** Replaces the process by a new one with the same pid and flags, which needs no supervisor. Returns if that is not possible. */
-async function startAgain(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
+async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
   log.error(error.summary, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
   if (signal.aborted) return;
@@ -101,9 +101,9 @@ async function startAgain(log: Logger, error: NeedsRebuildError, signal: AbortSi
 }
 
 /** Logs a fatal error. File damage is not a bug, so it is logged without a stack, which would hide the file's name. */
-function logEnd(log: Logger, message: string, error: unknown): void {
-  if (!isDamage(error)) return log.error(message, { error });
-  log.error(UNSAFE, { error: { code: error.code, message: error.message } });
+function logFatal(log: Logger, message: string, error: unknown): void {
+  if (!isCorruptionError(error)) return log.error(message, { error });
+  log.error(UNSAFE_STOP_MESSAGE, { error: { code: error.code, message: error.message } });
 }
 
 /**
@@ -130,7 +130,7 @@ function isHangupIgnored(): boolean {
   return ((BigInt(`0x${mask}`) >> BigInt(constants.signals.SIGHUP - 1)) & 1n) === 1n;
 }
 
-function aborted(signal: AbortSignal): Promise<void> {
+function untilAborted(signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     if (signal.aborted) resolve();
     else signal.addEventListener("abort", () => resolve());

@@ -2,12 +2,12 @@
 import { RaftKvError, describeError, expectedError } from "../base/errors.ts";
 import type { CallContext } from "./rpc-server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import type { Identity } from "../engine/storage/identity.ts";
+import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Recipient } from "../net/wire/wire.ts";
 import type { ServiceName } from "../net/wire/definition.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { passOn } from "./pass-on.ts";
+import { callMemberAsClient } from "./pass-on.ts";
 
 /** A member that takes longer is named as missing. */
 const MEMBER_TIMEOUT_MS = 1500;
@@ -22,7 +22,7 @@ export interface MembersRequest<Reply> {
   readonly purpose: string;
   /** The member that serves the call; null at a frontend. `read` may throw RaftKvError. */
   readonly own: {
-    readonly identity: Pick<Identity, "clusterId" | "serverId">;
+    readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
     readonly read: () => Reply;
   } | null;
   readonly timeoutMs?: number;
@@ -65,7 +65,7 @@ export async function askMembers<Reply>(
       return {
         id,
         reply: null,
-        error: explained(error instanceof GrpcError ? error : expectedError(error), purpose),
+        error: memberErrorText(error instanceof GrpcError ? error : expectedError(error), purpose),
       };
     }
   });
@@ -77,7 +77,7 @@ async function askOne<Reply>(request: MembersRequest<Reply>, args: Recipient): P
   const client = current.connection?.client(args.to ?? -1) ?? null;
   if (client === null) throw new RaftKvError("invalidArgument", `there is no member ${args.to}`);
   const timeoutMs = Math.max(1, Math.min(maxMs, 0.8 * (call.remainingMs ?? Infinity)));
-  return (await passOn(
+  return (await callMemberAsClient(
     { authenticator: current.authenticator, call, timeoutMs },
     client,
     method,
@@ -90,7 +90,7 @@ function isRefusal(error: unknown): boolean {
   return error instanceof GrpcError && refusals.includes(error.status);
 }
 
-function explained(error: Error, purpose: string): string {
+function memberErrorText(error: Error, purpose: string): string {
   const status = error instanceof GrpcError ? error.status : null;
   if (status === STATUS.unimplemented) return `its release is too old ${purpose}: upgrade it`;
   return status === STATUS.deadlineExceeded ? "it did not answer in time" : describeError(error);

@@ -1,6 +1,6 @@
 import { pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { ChangeOutcome } from "../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../engine/node/pending-proposals.ts";
 import { memberOf, type ConfigurationChange } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import type { Audit } from "./journal/audit.ts";
@@ -21,7 +21,7 @@ export async function commitChange(
   context: ChangeContext,
   wanted: ConfigurationChange,
   deadlineMs: number,
-): Promise<ChangeOutcome> {
+): Promise<ConfigurationChangeOutcome> {
   if (wanted.kind === "remove") reserveId(context, wanted.id);
   for (;;) {
     const term = context.node.status().currentTerm;
@@ -48,8 +48,8 @@ async function tryChange(
   { node, clock }: ChangeContext,
   wanted: ConfigurationChange,
   deadlineMs: number,
-): Promise<ChangeOutcome> {
-  const late = Promise.withResolvers<ChangeOutcome>();
+): Promise<ConfigurationChangeOutcome> {
+  const late = Promise.withResolvers<ConfigurationChangeOutcome>();
   const timer = clock.setTimer(Math.max(0, deadlineMs - clock.nowMs()), () =>
     late.resolve({ kind: "unknown", why: "it was not committed in time" }),
   );

@@ -16,7 +16,7 @@ import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "../net/member-addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
-import type { Identity } from "../engine/storage/identity.ts";
+import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
 export type Description = Pick<MemberAttributes, "name" | "clientUrls">;
@@ -30,7 +30,7 @@ interface Schemes {
 }
 
 export class Members {
-  readonly cluster: Pick<Identity, "clusterId" | "longIds">;
+  readonly cluster: Pick<ServerIdentity, "clusterId" | "longIds">;
   readonly #node: Node;
   readonly #machine: Pick<StateReader, "clusterInfo">;
   readonly #addresses: Addresses;
@@ -61,7 +61,7 @@ export class Members {
     const describe = (member: Member) => ({
       ...member,
       address: this.#addresses.advertised(member),
-      ...this.#recorded(member),
+      ...this.#recordedAttributes(member),
       ...(member.id === id ? this.#ownDescription(member) : {}),
     });
     return configuration.map(describe);
@@ -113,7 +113,7 @@ export class Members {
   }
 
   /** Runs one change of the members at a time: two new members would otherwise get the same id. */
-  inTurn<T>(change: () => Promise<T>): Promise<T> {
+  runExclusive<T>(change: () => Promise<T>): Promise<T> {
     const result = this.#lastChange.then(change);
     this.#lastChange = result.catch(() => {});
     return result;
@@ -122,7 +122,7 @@ export class Members {
   /** Returns the description that this server still has to publish through the leader, or null if it is up to date. */
   unpublished(self: Member): Description | null {
     const own = this.#ownDescription(self);
-    return this.#isRecorded(self, own) && !this.#awaitsVote(self) ? null : own;
+    return this.#isRecorded(self, own) && !this.#awaitsPromotion(self) ? null : own;
   }
 
   /**
@@ -137,7 +137,7 @@ export class Members {
       const attributes = peerUrls === undefined ? description : { ...description, peerUrls };
       const change: InfoChange = { kind: "member", id, attributes };
       await this.#node.execute({ kind: "clusterInfo", change, request: null, routed: null });
-    } else if (this.#awaitsVote(member)) {
+    } else if (this.#awaitsPromotion(member)) {
       await this.#node.changeConfiguration({ kind: "promote", id });
     }
   }
@@ -149,7 +149,7 @@ export class Members {
     ];
   }
 
-  #recorded(member: Member): MemberAttributes {
+  #recordedAttributes(member: Member): MemberAttributes {
     const {
       peerUrls = [],
       isLearner = true,
@@ -166,12 +166,12 @@ export class Members {
   }
 
   #isRecorded(member: Member, { name, clientUrls }: Description): boolean {
-    const recorded = this.#recorded(member);
+    const recorded = this.#recordedAttributes(member);
     return recorded.name === name && recorded.clientUrls.join() === clientUrls.join();
   }
 
-  #awaitsVote(member: Member): boolean {
-    return !member.voter && !this.#recorded(member).isLearner;
+  #awaitsPromotion(member: Member): boolean {
+    return !member.voter && !this.#recordedAttributes(member).isLearner;
   }
 
   #ownDescription(self: Member): Description {

@@ -1,12 +1,12 @@
 import type { Authenticator } from "../auth/identity.ts";
 import { defined } from "../base/assert.ts";
-import { callUnary } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
 import { services, type ServiceName } from "../net/wire/definition.ts";
 import type { CallContext } from "./rpc-server.ts";
 
 /** Calls a member in the name of the client of `call`. Rejects with the member's GrpcError, so that its status reaches that client. */
-export async function passOn(
+export async function callMemberAsClient(
   {
     authenticator,
     call,
@@ -22,7 +22,7 @@ export async function passOn(
   );
   const options = { timeoutMs, metadata: authenticator.credentialsOf(call)(member.address) };
   const answer = await new Promise<Buffer>((resolve, reject) => {
-    callUnary(member.grpc, path, frameRequest(args), options, (bytes, { error }) =>
+    sendUnaryRequest(member.grpc, path, frameRequest(args), options, (bytes, { error }) =>
       bytes === null ? reject(error) : resolve(bytes),
     );
   });

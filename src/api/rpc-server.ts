@@ -3,16 +3,16 @@ import { createLogger } from "../base/observability/logger.ts";
 import { OS_NETWORK } from "../net/dialing/os-network.ts";
 import { listenByName } from "../net/dialing/own-hosts.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
-import type { Caller } from "../net/grpc/server/connection-limit.ts";
+import type { CallerClass } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { RateGate } from "./limits/rate-gate.ts";
-import { listensOn } from "../auth/cluster-secret.ts";
+import { recordListenStart } from "../auth/cluster-secret.ts";
 import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
-import type { Guard } from "../auth/guard.ts";
+import type { AuthGuard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { METHODS, pathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
@@ -94,7 +94,7 @@ export interface RpcServerOptions {
   readonly onRefused?: (client: string, reason: string) => void;
   /** Gets the address of a client whose connection the server has closed, and the reason. Default: `onRefused`. */
   readonly onDropped?: (client: string, reason: string) => void;
-  readonly guard?: Pick<Guard, "check"> | null;
+  readonly guard?: Pick<AuthGuard, "check"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
   /** Where clients' calls wait for their turn. Default: a queue of its own. */
@@ -177,7 +177,7 @@ export class RpcServer {
     for (const [path, method] of methods) {
       const rpc = defined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
       if (this.#isForClients && rpc.peer !== undefined) continue;
-      this.#methods.set(path, this.#gate?.before(path, method, this.queue) ?? method);
+      this.#methods.set(path, this.#gate?.wrap(path, method, this.queue) ?? method);
     }
   }
 
@@ -194,7 +194,7 @@ export class RpcServer {
   /** Listens on all `hosts`, and resolves to the bound port. */
   async listen(hosts: readonly string[], port: number): Promise<number> {
     const chosen = await this.#server.listen(hosts, port);
-    listensOn(chosen);
+    recordListenStart(chosen);
     return chosen;
   }
 
@@ -210,7 +210,7 @@ export class RpcServer {
   }
 }
 
-function callerOf(path: string): Caller {
+function callerOf(path: string): CallerClass {
   const row = METHODS.get(path);
   // Only Raft calls count as a member's. Anybody can make an unauthenticated call, so it must not hold a reserved
   // connection.

@@ -4,13 +4,13 @@
  * All of it applies once a port uses TLS or authentication is enabled. Until then, anybody may call everything.
  */
 import { METHODS } from "../net/methods.ts";
-import type { Kind } from "../net/declaration.ts";
+import type { PrivilegeClass } from "../net/declaration.ts";
 
 /** The privilege level that a call requires, from lowest to highest. */
-export type Caller = "anybody" | "user" | "root" | "server";
+export type PrivilegeLevel = "anybody" | "user" | "root" | "server";
 
 /** The privilege that each kind of call requires, with and without authentication. A higher level includes the lower ones. */
-export const KINDS = {
+export const REQUIRED_PRIVILEGES = {
   /** Status calls and login. */
   open: { authenticated: "anybody", otherwise: "anybody" },
   /** Reads or writes keys. The roles of the user decide about each key. */
@@ -21,9 +21,11 @@ export const KINDS = {
   cluster: { authenticated: "root", otherwise: "root" },
   /** Raft RPCs between peers, which can overwrite any state. */
   raft: { authenticated: "server", otherwise: "server" },
-} as const satisfies Readonly<Record<Kind, { readonly authenticated: Caller; readonly otherwise: Caller }>>;
+} as const satisfies Readonly<
+  Record<PrivilegeClass, { readonly authenticated: PrivilegeLevel; readonly otherwise: PrivilegeLevel }>
+>;
 
 /** The kind of each method, by path. */
-export const CALLS: ReadonlyMap<string, Kind> = new Map(
+export const CALL_KIND_BY_PATH: ReadonlyMap<string, PrivilegeClass> = new Map(
   Array.from(METHODS, ([path, { rights }]) => [path, rights]),
 );

@@ -1,21 +1,21 @@
 import { textOf } from "../base/byte-string.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { Permission } from "../engine/kv/auth/permission.ts";
-import type { Guard } from "./guard.ts";
+import type { AuthGuard } from "./guard.ts";
 import { identityOf, type CallOrigin } from "./identity.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
 import { RPC } from "../net/methods.ts";
 
-const EVERYTHING: Permission = { range: { start: "", end: null }, access: "readWrite" };
+const FULL_ACCESS: Permission = { range: { start: "", end: null }, access: "readWrite" };
 
 /** Returns the answer to WhoAmI. It grants nothing: each call is checked by itself. */
-export function callerRights(call: CallOrigin, guard: Guard, auth: AuthState): CallerRights {
+export function callerRights(call: CallOrigin, guard: AuthGuard, auth: AuthState): CallerRights {
   const mayManage = guard.allows(call, RPC.FrontEnd.TransferLeadership.path);
   const mayUseKeys = guard.allows(call, RPC.FrontEnd.Get.path);
   const identity = identityOf(call);
   const user = identity.kind === "user" ? identity.name : "";
-  const ofRoles = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
-  const granted = mayManage || !auth.isEnabled ? [EVERYTHING] : ofRoles;
+  const rolePermissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
+  const granted = mayManage || !auth.isEnabled ? [FULL_ACCESS] : rolePermissions;
   const permissions = (mayUseKeys ? granted : []).map(({ range, access }) => {
     return { start: Buffer.from(range.start, "latin1"), end: Buffer.from(range.end ?? "", "latin1"), access };
   });

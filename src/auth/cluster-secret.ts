@@ -101,47 +101,49 @@ export function copyClusterSecret(source: string, file: string): void {
 }
 
 /** Notes that this process has begun to listen on the port. */
-export function listensOn(port: number): void {
+export function recordListenStart(port: number): void {
   listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
 export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven"> & { readonly isGiven?: boolean };
 
-interface GivenSecret {
+interface ConfiguredSecret {
   readonly text: string;
   /** This member's advertised addresses, as "host:port". */
   readonly addresses: readonly string[];
 }
 
 export class ClusterSecret {
-  readonly #given: GivenSecret | null;
+  readonly #configured: ConfiguredSecret | null;
   readonly #path: string | null;
   #secret: string | null;
   /** Caches the last proof: a frontend needs one per write, and it changes only once per millisecond. */
-  #last: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null = null;
+  #lastProof: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null =
+    null;
 
   /** `path` is the secret file, which need not exist yet, or null if no file is used. */
-  constructor(path: string | null, given: GivenSecret | null = null) {
-    this.#given = given;
+  constructor(path: string | null, given: ConfiguredSecret | null = null) {
+    this.#configured = given;
     this.#secret = given?.text ?? null;
     this.#path = path;
   }
 
   /** Whether the operator configured the secret. Only such a secret is valid between machines. */
   get isGiven(): boolean {
-    return this.#given !== null;
+    return this.#configured !== null;
   }
 
   /** Returns a proof for the process at `address` ("host:port"), or null if no secret is valid for that host. */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
-    if (this.#last?.timeMs === timeMs && this.#last.address === address) return this.#last.proof;
+    if (this.#lastProof?.timeMs === timeMs && this.#lastProof.address === address)
+      return this.#lastProof.proof;
     const { host, port } = splitAddress(pinnedAddress(address));
     const key = this.#read();
     if (key === null) return null;
-    const counts = this.isGiven || isLoopback(host) || isSocketPath(host);
-    const proof = counts ? proofAt(key, host, port, timeMs) : null;
-    this.#last = { address, timeMs, proof };
+    const isValidForHost = this.isGiven || isLoopback(host) || isSocketPath(host);
+    const proof = isValidForHost ? proofAt(key, host, port, timeMs) : null;
+    this.#lastProof = { address, timeMs, proof };
     return proof;
   }
 
@@ -157,7 +159,7 @@ export class ClusterSecret {
     if (!hasListened) return false;
     // A port on "::" reports IPv4 addresses in this form.
     const host = ipAddress.replace(/^::ffff:/, "");
-    const advertised = this.#given?.addresses.map(splitAddress) ?? [];
+    const advertised = this.#configured?.addresses.map(splitAddress) ?? [];
     const sent = Buffer.from(proof);
     return [{ host, port }, ...advertised].some((own) => {
       const expected = Buffer.from(proofAt(key, own.host, own.port, Number(time)));

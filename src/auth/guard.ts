@@ -3,8 +3,14 @@ import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import { identityOf, isStranger, type CallOrigin, type Identity, type Authenticator } from "./identity.ts";
-import { CALLS, KINDS, type Caller } from "./call-rights.ts";
+import {
+  identityOf,
+  isUntrustedClient,
+  type CallOrigin,
+  type CallerIdentity,
+  type Authenticator,
+} from "./identity.ts";
+import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "./call-rights.ts";
 
 /** The authentication state that the guard checks callers against. */
 export interface Authority {
@@ -42,7 +48,7 @@ export interface GuardOptions {
 /** The superuser, which must exist before authentication is enabled. A client certificate can also name it. */
 const ROOT = "root";
 
-const WHO: Readonly<Record<Caller, string>> = {
+const DENIAL_HINTS: Readonly<Record<PrivilegeLevel, string>> = {
   anybody: "is for anybody",
   user: "needs a user: log in with --user NAME",
   root:
@@ -52,7 +58,7 @@ const WHO: Readonly<Record<Caller, string>> = {
 };
 
 /** Checks whether callers have the right to what they call (rights.ts), before any handler runs. */
-export class Guard {
+export class AuthGuard {
   readonly authenticator: Authenticator;
   readonly #options: GuardOptions;
 
@@ -70,15 +76,15 @@ export class Guard {
   #isUnrestricted(call: CallOrigin): boolean {
     // Calls that a frontend marks as untrusted stay restricted: it may be exposed to a network even if this server is
     // not.
-    return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isStranger(call);
+    return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isUntrustedClient(call);
   }
 
   /** Returns the caller's identity, which stays anonymous if `path` needs none. Throws GrpcError if the call is not allowed. */
-  authorize(call: CallOrigin, path = call.header(":path") ?? ""): Identity {
+  authorize(call: CallOrigin, path = call.header(":path") ?? ""): CallerIdentity {
     try {
       return this.#identify(call, path);
     } catch (error) {
-      throw error instanceof GrpcError ? this.refused(call, error) : error;
+      throw error instanceof GrpcError ? this.reportRefusal(call, error) : error;
     }
   }
 
@@ -94,14 +100,14 @@ export class Guard {
   }
 
   /** Returns the caller's identity even if the method needs none. A caller with invalid credentials is anonymous. */
-  identityOf(call: CallOrigin): Identity {
+  identityOf(call: CallOrigin): CallerIdentity {
     if (!this.#options.authority().isEnabled) return this.authenticator.provenIdentityOf(call);
     if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
     return identityOf(call);
   }
 
   /** Reports that a call is refused, or ends because a right was revoked. Returns the error. */
-  refused(call: CallOrigin, error: GrpcError): GrpcError {
+  reportRefusal(call: CallOrigin, error: GrpcError): GrpcError {
     const identity = identityOf(call);
     const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
@@ -109,15 +115,15 @@ export class Guard {
     return error;
   }
 
-  #identify(call: CallOrigin, path: string): Identity {
+  #identify(call: CallOrigin, path: string): CallerIdentity {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.authority();
     const { isEnabled } = authority;
     if (this.#isUnrestricted(call)) return identityOf(call);
     const { authenticated, otherwise } =
-      KINDS[defined(CALLS.get(path), `net/methods.ts has no row for ${path}`)];
+      REQUIRED_PRIVILEGES[defined(CALL_KIND_BY_PATH.get(path), `net/methods.ts has no row for ${path}`)];
     const needed = isEnabled ? authenticated : otherwise;
-    if (!isEnabled && authenticated !== "anybody" && isStranger(call)) {
+    if (!isEnabled && authenticated !== "anybody" && isUntrustedClient(call)) {
       const what = "clients without a certificate need a user, but authentication is not enabled";
       throw new GrpcError(STATUS.permissionDenied, `${what}: see "raftkv auth enable --help"`);
     }
@@ -134,17 +140,17 @@ export class Guard {
  * Returns a guard for a client port, where no certificate identifies a peer: a client CA often issues certificates with
  * server usage too.
  */
-export function forClients(guard: Guard): Pick<Guard, "check"> {
+export function withoutPeerPrivileges(guard: AuthGuard): Pick<AuthGuard, "check"> {
   return {
     check(call, path) {
-      guard.authenticator.takeForClient(call.connection);
+      guard.authenticator.treatAsClient(call.connection);
       guard.check(call, path);
     },
   };
 }
 
 /** Returns a guard that accepts only in-process calls from the JSON gateway. */
-export function forJsonClients(guard: Pick<Guard, "check">): Pick<Guard, "check"> {
+export function jsonOnlyGuard(guard: Pick<AuthGuard, "check">): Pick<AuthGuard, "check"> {
   return {
     check(call, path) {
       if (call.connection instanceof TcpSocket) {
@@ -155,7 +161,7 @@ export function forJsonClients(guard: Pick<Guard, "check">): Pick<Guard, "check"
   };
 }
 
-function isAllowed(needed: Caller, identity: Identity, authority: Authority): boolean {
+function isAllowed(needed: PrivilegeLevel, identity: CallerIdentity, authority: Authority): boolean {
   if (identity.kind === "server") return true;
   if (identity.kind === "anonymous" || needed === "server") return false;
   return (
@@ -163,12 +169,12 @@ function isAllowed(needed: Caller, identity: Identity, authority: Authority): bo
   );
 }
 
-function refusal(path: string, needed: Caller, { kind }: Identity): GrpcError {
+function refusal(path: string, needed: PrivilegeLevel, { kind }: CallerIdentity): GrpcError {
   const [, service = "", method = ""] = path.split("/");
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
   // Any login would do, so the name of the method explains nothing.
   const subject = needed === "user" ? "the cluster" : method;
-  return new GrpcError(STATUS.permissionDenied, `${subject} ${WHO[needed]}`);
+  return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
 }

@@ -24,7 +24,7 @@ import type { Credentials } from "../net/credentials.ts";
 import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
 
 /** The authenticated identity of a caller. */
-export type Identity =
+export type CallerIdentity =
   | { readonly kind: "anonymous" }
   /** A user, authenticated by a token or a client certificate. */
   | { readonly kind: "user"; readonly name: ByteString }
@@ -33,36 +33,36 @@ export type Identity =
 
 /** The parts of a call that identify its caller. */
 export type CallOrigin = Pick<ServerCall, "header" | "connection"> &
-  Identified & { readonly record?: object };
+  IdentityCache & { readonly record?: object };
 
-interface Identified {
-  [IDENTITY]?: Identity;
+interface IdentityCache {
+  [IDENTITY]?: CallerIdentity;
 }
 
 /** The property that caches a call's identity. A WeakMap with an entry per call would slow down garbage collection. */
 const IDENTITY: unique symbol = Symbol("identity");
 
-const ANONYMOUS: Identity = { kind: "anonymous" };
-const SERVER: Identity = { kind: "server" };
+const ANONYMOUS: CallerIdentity = { kind: "anonymous" };
+const SERVER: CallerIdentity = { kind: "server" };
 
-const AS = "raftkv-as";
-const PROOF = "raftkv-proof";
-const FROM = "raftkv-from";
-const FROM_PORT = "raftkv-port";
+const ACT_AS_HEADER = "raftkv-as";
+const PROOF_HEADER = "raftkv-proof";
+const CLIENT_ADDRESS_HEADER = "raftkv-from";
+const CLIENT_PORT_HEADER = "raftkv-port";
 /**
  * Methods that are forwarded with the client's address, for login rate limits, authors of revisions and events, and
  * load accounting.
  */
-const WITH_ADDRESS = pathsWhere(
+const PATHS_WITH_CLIENT_ADDRESS = pathsWhere(
   ({ rights }, path) =>
     path === RPC.Auth.Authenticate.path || ["keys", "history", "cluster"].includes(rights),
 );
-const STRANGER = "stranger";
-const NOTHING: Metadata = [];
+const UNTRUSTED_CLIENT = "stranger";
+const NO_METADATA: Metadata = [];
 const AS_USER = "user ";
 
-export function isStranger(call: CallOrigin): boolean {
-  return call.header(AS) === STRANGER;
+export function isUntrustedClient(call: CallOrigin): boolean {
+  return call.header(ACT_AS_HEADER) === UNTRUSTED_CLIENT;
 }
 
 /** The extended key usage of certificates for servers. */
@@ -84,12 +84,12 @@ interface ProvenClient {
 }
 
 /** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
-export function identityOf(call: CallOrigin): Identity {
-  return noteOf(call)[IDENTITY] ?? ANONYMOUS;
+export function identityOf(call: CallOrigin): CallerIdentity {
+  return identityCacheOf(call)[IDENTITY] ?? ANONYMOUS;
 }
 
 /** Returns the object that caches the identity. Copies of a call with another deadline share its `record`. */
-function noteOf(call: CallOrigin): Identified {
+function identityCacheOf(call: CallOrigin): IdentityCache {
   return call.record ?? call;
 }
 
@@ -105,7 +105,7 @@ export interface AuthenticatorOptions {
   readonly secretPath: string | null;
   /** Whether forwarded calls of unauthenticated clients are marked as untrusted (`raftkv-as: stranger`). */
   readonly distrustsClients?: boolean;
-  /** This process's peer certificate. Its key usage decides which certificates count as a peer's (`isForServers`). */
+  /** This process's peer certificate. Its key usage decides which certificates count as a peer's (`isPeerCertificate`). */
   readonly ownCertificate?: X509Certificate | null;
 }
 
@@ -118,7 +118,7 @@ export class Authenticator {
   readonly secret: SecretProofs;
   readonly #ownCertificate: X509Certificate | null;
   /** The metadata attached to forwarded calls of unauthenticated clients. */
-  readonly #unproven: Metadata;
+  readonly #anonymousMetadata: Metadata;
   readonly #clients = new WeakMap<ByteStream, ProvenClient>();
 
   constructor(
@@ -129,93 +129,96 @@ export class Authenticator {
     this.asServer = dialer.with((address) => this.#claim(address, "server"));
     this.secret = secret;
     this.#ownCertificate = ownCertificate;
-    this.#unproven = [[AS, distrustsClients ? STRANGER : "anonymous"]];
+    this.#anonymousMetadata = [[ACT_AS_HEADER, distrustsClients ? UNTRUSTED_CLIENT : "anonymous"]];
   }
 
   /**
    * Authenticates the caller. `userOf` resolves a token or throws GrpcError; if it is null, tokens are ignored. Throws
    * GrpcError if the caller claims to be a cluster process and cannot prove it.
    */
-  identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): Identity {
-    const named = this.#namedBy(call);
+  identify(call: CallOrigin, userOf: ((token: string) => ByteString) | null): CallerIdentity {
+    const named = this.#claimedIdentity(call);
     if (named === null) {
       const what = "it has neither a certificate for servers nor the secret of the cluster";
       throw new GrpcError(STATUS.permissionDenied, `the caller is no process of this cluster: ${what}`);
     }
     const token = named.kind === "server" ? null : tokenOf(call);
-    const identity: Identity =
+    const identity: CallerIdentity =
       token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
-    noteOf(call)[IDENTITY] = identity;
+    identityCacheOf(call)[IDENTITY] = identity;
     return identity;
   }
 
   /** Returns whether the call proves that it comes from a process of the cluster. */
   isFromServer(call: CallOrigin): boolean {
-    return this.#namedBy(call)?.kind === "server";
+    return this.#claimedIdentity(call)?.kind === "server";
   }
 
   /** Returns the credentials with which to forward a client's call. An unauthenticated client is forwarded as anonymous. */
   credentialsOf(call: CallOrigin): Credentials {
     const credentials = this.#identityCredentials(call);
-    if (!WITH_ADDRESS.has(call.header(":path") ?? "")) return credentials;
+    if (!PATHS_WITH_CLIENT_ADDRESS.has(call.header(":path") ?? "")) return credentials;
     const from = this.clientAddressOf(call);
     const port = String(this.clientPortOf(call));
     return (address) => {
       const named = credentials(address);
-      const proof = named.some(([name]) => name === PROOF) ? NOTHING : this.#proofMetadata(address);
-      return [...named, [FROM, from], [FROM_PORT, port], ...proof];
+      const proof = named.some(([name]) => name === PROOF_HEADER)
+        ? NO_METADATA
+        : this.#proofMetadata(address);
+      return [...named, [CLIENT_ADDRESS_HEADER, from], [CLIENT_PORT_HEADER, port], ...proof];
     };
   }
 
-  /** Returns the client's IP address. For methods in `WITH_ADDRESS`, this is the original client even behind a frontend. */
+  /** Returns the client's IP address. For methods in `PATHS_WITH_CLIENT_ADDRESS`, this is the original client even behind a frontend. */
   clientAddressOf(call: CallOrigin): string {
-    const from = call.header(FROM);
+    const from = call.header(CLIENT_ADDRESS_HEADER);
     const client = this.#clientOf(call.connection);
-    return from !== null && this.#mayPassOn(call, client) ? from : client.address;
+    return from !== null && this.#isTrustedProxy(call, client) ? from : client.address;
   }
 
   /** Returns the port that belongs to `clientAddressOf`; 0: it is not known. */
   clientPortOf(call: CallOrigin): number {
     const client = this.#clientOf(call.connection);
-    if (call.header(FROM) === null || !this.#mayPassOn(call, client)) return client.port;
-    return Number(call.header(FROM_PORT)) & 0xffff;
+    if (call.header(CLIENT_ADDRESS_HEADER) === null || !this.#isTrustedProxy(call, client))
+      return client.port;
+    return Number(call.header(CLIENT_PORT_HEADER)) & 0xffff;
   }
 
-  #mayPassOn(call: CallOrigin, client: ProvenClient): boolean {
+  #isTrustedProxy(call: CallOrigin, client: ProvenClient): boolean {
     return client.isServer || client.proof !== null || this.#hasProof(call, client);
   }
 
   /** Returns the identity established by a certificate or the cluster secret, ignoring any token. */
-  provenIdentityOf(call: CallOrigin): Identity {
-    return this.#namedBy(call) ?? ANONYMOUS;
+  provenIdentityOf(call: CallOrigin): CallerIdentity {
+    return this.#claimedIdentity(call) ?? ANONYMOUS;
   }
 
   #identityCredentials(call: CallOrigin): Credentials {
-    const named = this.#namedBy(call) ?? ANONYMOUS;
+    const named = this.#claimedIdentity(call) ?? ANONYMOUS;
     if (named.kind === "server") return this.asServer.credentials;
     const token = tokenOf(call);
-    const tokens: Metadata = token === null ? NOTHING : [["token", token]];
+    const tokens: Metadata = token === null ? NO_METADATA : [["token", token]];
     if (named.kind === "user")
       return (address) => [...this.#claim(address, `${AS_USER}${named.name}`), ...tokens];
-    if (isStranger(call)) return () => [[AS, STRANGER], ...tokens];
+    if (isUntrustedClient(call)) return () => [[ACT_AS_HEADER, UNTRUSTED_CLIENT], ...tokens];
     // With TLS, mark the call as unauthenticated, or the receiver could mistake this process's certificate for the
     // client's.
-    return this.dialer.tls !== null ? () => [...this.#unproven, ...tokens] : () => tokens;
+    return this.dialer.tls !== null ? () => [...this.#anonymousMetadata, ...tokens] : () => tokens;
   }
 
   #claim(address: string, who: string): Metadata {
-    return [[AS, who], ...this.#proofMetadata(address)];
+    return [[ACT_AS_HEADER, who], ...this.#proofMetadata(address)];
   }
 
   #proofMetadata(address: string): Metadata {
     const proof = this.secret.proofFor(address);
-    return proof === null ? NOTHING : [[PROOF, proof]];
+    return proof === null ? NO_METADATA : [[PROOF_HEADER, proof]];
   }
 
   /** Returns the identity from `raftkv-as` or the certificate, ignoring any token. Returns null if the claim is not proven. */
-  #namedBy(call: CallOrigin): Identity | null {
-    const who = call.header(AS);
-    if (who === "anonymous" || who === STRANGER) return ANONYMOUS;
+  #claimedIdentity(call: CallOrigin): CallerIdentity | null {
+    const who = call.header(ACT_AS_HEADER);
+    if (who === "anonymous" || who === UNTRUSTED_CLIENT) return ANONYMOUS;
     const client = this.#clientOf(call.connection);
     if (who === null)
       return client.isServer || client.user === null ? ANONYMOUS : { kind: "user", name: client.user };
@@ -230,7 +233,7 @@ export class Authenticator {
   }
 
   #hasProof(call: CallOrigin, client: ProvenClient): boolean {
-    const proof = call.header(PROOF);
+    const proof = call.header(PROOF_HEADER);
     if (proof === null) return false;
     if (proof !== client.proof) {
       const { localAddress = "", localPort = 0 } = call.connection;
@@ -241,14 +244,14 @@ export class Authenticator {
   }
 
   /** Makes the certificate of a connection name a user, even if it is also for servers. */
-  takeForClient(connection: ByteStream): void {
+  treatAsClient(connection: ByteStream): void {
     const client = this.#clientOf(connection);
     client.wasServer ??= client.isServer;
     client.isServer = false;
   }
 
   /** Makes a connection count as one from a process of the cluster. */
-  takeForServer(connection: ByteStream): void {
+  treatAsServer(connection: ByteStream): void {
     this.#clientOf(connection).isServer = true;
   }
 
@@ -275,7 +278,7 @@ export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN
  * server's peer certificate `own` has no such extension, certificates without one count too. If `own` is for clients
  * only, all count.
  */
-export function isForServers(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
+export function isPeerCertificate(certificate: X509Certificate, own: X509Certificate | null = null): boolean {
   const uses: readonly string[] | undefined = certificate.keyUsage;
   const callsAsClient = own?.keyUsage?.includes(SERVER_AUTH) === false;
   return callsAsClient || (uses?.includes(SERVER_AUTH) ?? (own !== null && own.keyUsage === undefined));
@@ -288,7 +291,7 @@ function readCertificate(
   if (certificate === null) return { isServer: false, user: null };
   const { CN: name } = certificate.toLegacyObject().subject as { readonly CN?: unknown };
   return {
-    isServer: isForServers(certificate, own),
+    isServer: isPeerCertificate(certificate, own),
     // The name is passed on in a header, which cannot have these characters.
     user: typeof name === "string" && /^[^\0\r\n]+$/.test(name) ? Buffer.from(name).toString("latin1") : null,
   };

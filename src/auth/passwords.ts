@@ -23,10 +23,10 @@ const MAX_BCRYPT_BYTES = 72;
 const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;
 
 /** A dummy bcrypt salt and digest, checked for unknown users so that timing does not reveal whether a user exists. */
-const NO_PASSWORD = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
+const DUMMY_HASH = "/bzvZMrClYFE5PReJmsbCO.924vh9Vdy.oAYF.9JKIzGuG57WYrna";
 
 /** The delay after a wrong password before the next attempt for the same user and address. */
-const PAUSE_MS = 1000;
+const FAILED_LOGIN_DELAY_MS = 1000;
 /** Limits on queued password hashes, per address and in total. They only bound memory: client deadlines bound the wait. */
 const MAX_HASHES_OF_ADDRESS = 10_000;
 const MAX_HASHES = 50_000;
@@ -34,7 +34,7 @@ const MAX_HASHES = 50_000;
 const MAX_ATTEMPTS = 5;
 /** Bypass the password cache once this many addresses try one user. One machine can have millions of addresses to guess from. */
 const MAX_GUESSING_ADDRESSES = 10;
-const MAX_KNOWN = 10_000;
+const MAX_CACHED_PASSWORDS = 10_000;
 
 /** A bounded queue for each name. The tasks of a queue run one after the other. */
 class Queues {
@@ -51,13 +51,13 @@ class Queues {
   }
 
   /** Throws GrpcError if the queue is full. */
-  checkRoom(name: string): void {
+  checkCapacity(name: string): void {
     if (this.#queues.get(name)?.length === this.#capacity) throw etcdError("too many requests");
   }
 
   /** Rejects with GrpcError if the queue is full. */
   async run<R>(name: string, task: () => Promise<R>): Promise<R> {
-    this.checkRoom(name);
+    this.checkCapacity(name);
     const queue = this.#queues.get(name) ?? { length: 0, last: Promise.resolve() };
     this.#queues.set(name, queue);
     const result = queue.last.then(task, task);
@@ -82,7 +82,7 @@ interface Check {
   readonly logins: Login[];
 }
 
-const GIVEN_UP = new GrpcError(STATUS.cancelled, "the call was cancelled");
+const LOGIN_CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
 /** Computes bcrypt and Argon2 hashes. The simulator substitutes a hasher that takes no real time. */
 export interface PasswordHasher {
@@ -102,7 +102,7 @@ export class Passwords {
   readonly #hashes = new Queues(MAX_HASHES);
   #waitingHashes = 0;
   /** The cache of verified passwords: maps a stored password hash to a fast HMAC of the password. */
-  readonly #known = new Map<string, string>();
+  readonly #verifiedPasswords = new Map<string, string>();
   /** In-flight password checks. Concurrent logins with the same user and password share one. */
   readonly #checks = new Map<string, Check>();
 
@@ -123,7 +123,7 @@ export class Passwords {
   hash(password: ByteString): Promise<string> {
     const algorithm =
       password.length > MAX_BCRYPT_BYTES ? ARGON2 : ({ algorithm: "bcrypt", cost: this.#cost } as const);
-    return this.#inTurn("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
+    return this.#enqueueHash("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
   /**
@@ -140,10 +140,10 @@ export class Passwords {
     const attempts = this.#attempts.get(user);
     // Check the limit before the cache. Otherwise only wrong passwords would be throttled, which would allow unlimited
     // guessing.
-    attempts?.checkRoom(address);
+    attempts?.checkCapacity(address);
     const mayBeFast = hash !== null && (attempts?.size ?? 0) < MAX_GUESSING_ADDRESSES;
     const fast = createHmac("sha256", this.#processKey).update(password, "latin1").digest("hex");
-    if (mayBeFast && this.#known.get(hash) === fast) return true;
+    if (mayBeFast && this.#verifiedPasswords.get(hash) === fast) return true;
     const name = `${fast} ${hash} ${user}`;
     let check = this.#checks.get(name);
     if (check === undefined) {
@@ -152,7 +152,7 @@ export class Passwords {
       // wrong.
       const verify = (): Promise<boolean> =>
         logins.every(({ isOver }) => isOver)
-          ? Promise.reject(GIVEN_UP)
+          ? Promise.reject(LOGIN_CANCELLED)
           : matches(this.#hasher, password, hash, this.#cost);
       check = { logins, result: this.#check(user, address, verify).finally(() => this.#checks.delete(name)) };
       this.#checks.set(name, check);
@@ -160,8 +160,8 @@ export class Passwords {
     check.logins.push(login);
     const isCorrect = await check.result;
     if (isCorrect && hash !== null) {
-      if (this.#known.size >= MAX_KNOWN) this.#known.clear();
-      this.#known.set(hash, fast);
+      if (this.#verifiedPasswords.size >= MAX_CACHED_PASSWORDS) this.#verifiedPasswords.clear();
+      this.#verifiedPasswords.set(hash, fast);
     }
     return isCorrect;
   }
@@ -172,9 +172,9 @@ export class Passwords {
     this.#attempts.set(user, attempts);
     return new Promise((resolve) => {
       const attempt = async (): Promise<void> => {
-        const check = this.#inTurn(address, verify);
+        const check = this.#enqueueHash(address, verify);
         resolve(check);
-        if (!(await check.catch(() => false))) await pause(this.#clock, PAUSE_MS);
+        if (!(await check.catch(() => false))) await pause(this.#clock, FAILED_LOGIN_DELAY_MS);
       };
       void attempts.run(address, attempt).finally(() => {
         if (attempts.size === 0) this.#attempts.delete(user);
@@ -182,7 +182,7 @@ export class Passwords {
     });
   }
 
-  async #inTurn<R>(address: string, hash: () => Promise<R>): Promise<R> {
+  async #enqueueHash<R>(address: string, hash: () => Promise<R>): Promise<R> {
     if (this.#waitingHashes >= MAX_HASHES) throw etcdError("too many requests");
     this.#waitingHashes += 1;
     try {
@@ -199,7 +199,7 @@ async function matches(
   hash: string | null,
   cost: number,
 ): Promise<boolean> {
-  const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${NO_PASSWORD}`;
+  const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${DUMMY_HASH}`;
   // Bun throws on an empty password, so hash a placeholder. An empty password never matches.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.

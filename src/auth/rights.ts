@@ -13,12 +13,12 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
 import { authorOfClient } from "../engine/kv/history/author.ts";
-import { FULL_SIGHT, type Sight } from "../engine/kv/history/changes-page.ts";
+import { FULL_VISIBILITY, type Visibility } from "../engine/kv/history/changes-page.ts";
 import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { Authority, Guard } from "./guard.ts";
-import { identityOf, tokenOf, type CallOrigin, type Identity } from "./identity.ts";
+import type { Authority, AuthGuard } from "./guard.ts";
+import { identityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/needs.ts";
@@ -32,25 +32,27 @@ export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermiss
 export const NO_PERMISSIONS: RequiredPermissions = () => [];
 
 /** The origin of a call. `connection` is null for the server's internal calls. */
-export type Caller = Pick<CallOrigin, "header"> & { readonly connection: CallOrigin["connection"] | null };
+export type CallSource = Pick<CallOrigin, "header"> & {
+  readonly connection: CallOrigin["connection"] | null;
+};
 
 /** An authorized caller, kept so that a long-lived call can be checked again when permissions change. */
-export interface Holder {
-  readonly call: Caller;
-  readonly identity: Identity;
+export interface AuthorizedCaller {
+  readonly call: CallSource;
+  readonly identity: CallerIdentity;
   /** The revision of the user's password when the call was authorized, or null if the caller is not a user. */
   readonly passwordRevision: number | null;
 }
 
-const ITSELF: Identity = { kind: "server" };
+const SERVER_IDENTITY: CallerIdentity = { kind: "server" };
 
 /** The latest users and roles that a process knows. */
-export interface Users {
+export interface AuthStateSource {
   readonly auth: AuthState;
 }
 
 /** Adapts the replicated users to the interface that the guard needs. */
-export function authorityOf(users: Users, userOf: (token: string) => ByteString): Authority {
+export function authorityOf(users: AuthStateSource, userOf: (token: string) => ByteString): Authority {
   return {
     get isEnabled() {
       return users.auth.isEnabled;
@@ -63,34 +65,34 @@ export function authorityOf(users: Users, userOf: (token: string) => ByteString)
 /** The user name of an anonymous caller. No real user has an empty name. */
 const NOBODY = "";
 
-export class Rights {
-  readonly #guard: Guard;
+export class Authorizer {
+  readonly #guard: AuthGuard;
   readonly #node: Pick<Node, "status" | "read" | "rightsIndex">;
   readonly #machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">;
-  readonly #users: Users;
+  readonly #users: AuthStateSource;
   /** The users and roles at the last notification of the listeners. */
-  #known: AuthState;
+  #notifiedAuth: AuthState;
   #wasOnlyForRoot = false;
   readonly #listeners = new Set<() => void>();
   #isCatchingUp: boolean;
 
   constructor(
-    guard: Guard,
+    guard: AuthGuard,
     node: Pick<Node, "status" | "read" | "rightsIndex">,
     machine: Pick<StateReader, "appliedIndex" | "store" | "clusterInfo">,
-    users: Users,
+    users: AuthStateSource,
   ) {
     this.#guard = guard;
     this.#node = node;
     this.#machine = machine;
     this.#users = users;
-    this.#known = users.auth;
+    this.#notifiedAuth = users.auth;
     this.#isCatchingUp = node.status().abstains;
   }
 
   /** Throws GrpcError if the caller lacks a right. */
-  check(call: Caller, needs: RequiredPermissions): Holder {
-    const identity = isOfClient(call) ? this.#guard.authorize(call) : ITSELF;
+  check(call: CallSource, needs: RequiredPermissions): AuthorizedCaller {
+    const identity = isClientCall(call) ? this.#guard.authorize(call) : SERVER_IDENTITY;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
     const refusal = this.refusalOf(holder, needs);
     if (refusal !== null) throw refusal;
@@ -101,7 +103,7 @@ export class Rights {
    * Checks an authorized caller again, and returns the error or null. A password change ends calls made with the old
    * password.
    */
-  refusalOf(holder: Holder, needs: RequiredPermissions): GrpcError | null {
+  refusalOf(holder: AuthorizedCaller, needs: RequiredPermissions): GrpcError | null {
     const verdict = this.#verdictOn(holder, needs);
     if (verdict === "permitted") return null;
     if (verdict === "stale") return etcdError(STALE_USERS);
@@ -109,12 +111,12 @@ export class Rights {
     // A call that began before authentication was enabled was never identified. It may have a certificate or the
     // secret.
     if (identity.kind === "anonymous" && this.allows(call, needs)) return null;
-    return this.refused(call, refusal(call, identity));
+    return this.reportRefusal(call, refusal(call, identity));
   }
 
   /** Logs that a call is refused, and returns the error. */
-  refused(call: Caller, error: GrpcError): GrpcError {
-    return isOfClient(call) ? this.#guard.refused(call, error) : error;
+  reportRefusal(call: CallSource, error: GrpcError): GrpcError {
+    return isClientCall(call) ? this.#guard.reportRefusal(call, error) : error;
   }
 
   get isEnabled(): boolean {
@@ -122,8 +124,8 @@ export class Rights {
   }
 
   /** Returns whether `check` would pass. Reports no refusal. */
-  allows(call: Caller, needs: RequiredPermissions): boolean {
-    if (!isOfClient(call)) return true;
+  allows(call: CallSource, needs: RequiredPermissions): boolean {
+    if (!isClientCall(call)) return true;
     if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
     if (!this.isEnabled) return true;
     const identity = identityOf(call);
@@ -132,37 +134,37 @@ export class Rights {
   }
 
   /** Returns the name under which the writes of a caller are recorded; "" if it is no user. */
-  userOf(call: Caller): ByteString {
-    return isOfClient(call) ? this.#nameOf(this.#guard.identityOf(call)) : NOBODY;
+  userOf(call: CallSource): ByteString {
+    return isClientCall(call) ? this.#nameOf(this.#guard.identityOf(call)) : NOBODY;
   }
 
   /** Returns whether the caller is still `user` after `allows`. Authentication may have been enabled since `userOf` ran. */
-  isStill(call: Caller, user: ByteString): boolean {
-    return !this.isEnabled || !isOfClient(call) || this.#nameOf(identityOf(call)) === user;
+  isSameUser(call: CallSource, user: ByteString): boolean {
+    return !this.isEnabled || !isClientCall(call) || this.#nameOf(identityOf(call)) === user;
   }
 
-  authorOf(call: Caller, user: ByteString = this.userOf(call)): ByteString {
-    return isOfClient(call) ? authorOfClient(this.#guard.authenticator.clientAddressOf(call), user) : "";
+  authorOf(call: CallSource, user: ByteString = this.userOf(call)): ByteString {
+    return isClientCall(call) ? authorOfClient(this.#guard.authenticator.clientAddressOf(call), user) : "";
   }
 
   /** Returns what a caller that was checked may see of the history of a range. Throws GrpcError if it may read none of it. */
-  sightOf(call: CallOrigin, range: KeyRange): Sight {
+  historyVisibilityOf(call: CallOrigin, range: KeyRange): Visibility {
     const { auth } = this.#users;
     const identity = identityOf(call);
     const user = identity.kind === "user" ? identity.name : NOBODY;
-    if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_SIGHT;
+    if (!auth.isEnabled || identity.kind === "server" || auth.isRoot(user)) return FULL_VISIBILITY;
     if (this.#isOnlyForRoot) throw etcdError(STALE_USERS);
     if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
       .filter((each) => each.access !== "write" && !isEmptyRange(intersection(each.range, range)))
       .map((each) => each.range);
-    if (ranges.length === 0) throw this.refused(call, refusal(call, identity));
+    if (ranges.length === 0) throw this.reportRefusal(call, refusal(call, identity));
     return { ranges, hasAddresses: false };
   }
 
   needsOf(content: CommandContent): RequiredPermissions {
-    return () => declarationOf(content).needs(content, this.#machine.store);
+    return () => declarationOf(content).requiredPermissions(content, this.#machine.store);
   }
 
   /** Returns false if a request with these keys will be denied, as far as this member knows. */
@@ -192,7 +194,7 @@ export class Rights {
   }
 
   /** Waits for a linearizable read, so that permissions are current. A token may stem from an AuthEnable not yet applied here. */
-  async latest(call: Caller): Promise<void> {
+  async latest(call: CallSource): Promise<void> {
     if (this.isEnabled || tokenOf(call) !== null) await this.#node.read();
   }
 
@@ -205,14 +207,14 @@ export class Rights {
   /** Called when entries were applied, before watches get their changes. */
   applied(): void {
     this.#noteProgress();
-    if (this.#known === this.#users.auth && this.#wasOnlyForRoot === this.#isOnlyForRoot) return;
+    if (this.#notifiedAuth === this.#users.auth && this.#wasOnlyForRoot === this.#isOnlyForRoot) return;
     this.#wasOnlyForRoot = this.#isOnlyForRoot;
-    this.#known = this.#users.auth;
+    this.#notifiedAuth = this.#users.auth;
     for (const listener of this.#listeners) listener();
   }
 
   /** Returns the user name to record. With authentication enabled, a cluster process is recorded as root. */
-  #nameOf(identity: Identity): ByteString {
+  #nameOf(identity: CallerIdentity): ByteString {
     if (identity.kind === "user") return identity.name;
     return identity.kind === "server" && this.isEnabled ? "root" : NOBODY;
   }
@@ -228,7 +230,7 @@ export class Rights {
   }
 
   #verdictOn(
-    { identity, passwordRevision }: Holder,
+    { identity, passwordRevision }: AuthorizedCaller,
     needs: RequiredPermissions,
   ): "permitted" | "denied" | "stale" {
     const { auth } = this.#users;
@@ -243,17 +245,17 @@ export class Rights {
     return "permitted";
   }
 
-  #passwordRevisionOf(identity: Identity): number | null {
+  #passwordRevisionOf(identity: CallerIdentity): number | null {
     if (identity.kind !== "user") return null;
     return this.#users.auth.users.get(identity.name)?.passwordRevision ?? null;
   }
 }
 
-function isOfClient(call: Caller): call is CallOrigin {
+function isClientCall(call: CallSource): call is CallOrigin {
   return call.connection !== null;
 }
 
-function refusal(call: Caller, identity: Identity): GrpcError {
+function refusal(call: CallSource, identity: CallerIdentity): GrpcError {
   if (METHODS.get(call.header(":path") ?? "")?.isNative !== true) {
     return new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
   }
@@ -262,6 +264,8 @@ function refusal(call: Caller, identity: Identity): GrpcError {
 }
 
 /** Returns what a user needs to read these keys. */
-export function* reading(keys: Iterable<ByteString>): Generator<RequiredPermission, void, undefined> {
+export function* readPermissionsFor(
+  keys: Iterable<ByteString>,
+): Generator<RequiredPermission, void, undefined> {
   for (const key of keys) yield { access: "read", range: singleKey(key) };
 }

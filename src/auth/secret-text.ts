@@ -1,9 +1,9 @@
 /** Turns the bytes of a file into a password or a cluster secret. Setting a secret and presenting it must read a file the same way. */
-import { decodeText } from "../base/text-encoding.ts";
+import { decodeTextFile } from "../base/text-encoding.ts";
 
 /** Returns the lines that are not empty. The first is the password. */
 export function passwordLines(bytes: Buffer): readonly string[] {
-  return decodeText(bytes).match(/[^\r\n]+/g) ?? [];
+  return decodeTextFile(bytes).match(/[^\r\n]+/g) ?? [];
 }
 
 /**

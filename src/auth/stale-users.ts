@@ -3,15 +3,15 @@
  * stored progress) before it copies such keys.
  */
 import type { Standby } from "../engine/kv/standby/standby-step.ts";
-import { codecOf } from "../net/wire/definition.ts";
+import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes } from "../net/wire/wire.ts";
 
 /** Caches the result for each standby state, so that reads need not decode the standby's notes. */
-const verdicts = new WeakMap<Standby, boolean>();
+const stalenessCache = new WeakMap<Standby, boolean>();
 
 /** Decodes the standby's notes (its stored progress). Throws RaftKvError "invalidArgument" if they are malformed. */
 export function decodeNotes(notes: string): StandbyNotes {
-  return codecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
+  return raftCodecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
 }
 
 export function hasStaleUsers(notes: StandbyNotes | null): boolean {
@@ -20,5 +20,5 @@ export function hasStaleUsers(notes: StandbyNotes | null): boolean {
 
 export function servesOnlyRoot(standby: Standby | null): boolean {
   if (standby === null || standby.isOpen) return false;
-  return verdicts.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeNotes(notes)));
+  return stalenessCache.getOrInsertComputed(standby, ({ notes }) => hasStaleUsers(decodeNotes(notes)));
 }

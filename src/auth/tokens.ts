@@ -15,7 +15,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { JwtKeys } from "./jwt.ts";
 
 /** The size of the token cache. Verifying a signature takes 5 µs, and clients send the same token with each call. */
-const MAX_CHECKED = 1024;
+const TOKEN_CACHE_SIZE = 1024;
 
 /** The tolerated clock skew: how far in the future a token's issue time may lie. */
 const MAX_AHEAD_MS = 60_000;
@@ -56,9 +56,9 @@ export class Tokens {
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
   /** The cache of tokens that were verified against `#key`. */
-  readonly #checked = new Map<string, Claim>();
+  readonly #verifiedTokens = new Map<string, Claim>();
   /** The cache size that triggers the next eviction. */
-  #maxChecked = MAX_CHECKED;
+  #evictionThreshold = TOKEN_CACHE_SIZE;
   #key: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
@@ -94,16 +94,16 @@ export class Tokens {
     const hasNoKey = tokenKey === NO_TOKEN_KEY && this.#options.jwt === undefined;
     if (tokenKey === null || hasNoKey) throw etcdError("invalid auth token");
     if (tokenKey !== this.#key) {
-      this.#checked.clear();
+      this.#verifiedTokens.clear();
       this.#key = tokenKey;
     }
-    const claim = this.#checked.get(token) ?? this.#check(token, tokenKey);
+    const claim = this.#verifiedTokens.get(token) ?? this.#check(token, tokenKey);
     const nowMs = this.#nowMs();
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
-    if (aheadMs > MAX_AHEAD_MS || isContradicted(claim, this.#machine)) claim.isRefused = true;
+    if (aheadMs > MAX_AHEAD_MS || wasClockSetBack(claim, this.#machine)) claim.isRefused = true;
     if (claim.isRefused === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // External JWT issuers use the current auth revision, which can be later than the password's revision.
@@ -121,24 +121,25 @@ export class Tokens {
 
   #check(token: string, key: string): Claim | null {
     const { jwt } = this.#options;
-    const claim = jwt === undefined ? claimOfOwn(token, key) : claimOfJwt(jwt, token, key);
+    const claim = jwt === undefined ? claimOfNativeToken(token, key) : claimOfJwt(jwt, token, key);
     if (claim === null) return null;
-    if (this.#checked.size >= this.#maxChecked) this.#tidy();
-    this.#checked.set(token, claim);
+    if (this.#verifiedTokens.size >= this.#evictionThreshold) this.#evictTokens();
+    this.#verifiedTokens.set(token, claim);
     return claim;
   }
 
   /** Evicts cached tokens. Renewed and refused tokens stay until they expire, because only the cache records those states. */
-  #tidy(): void {
+  #evictTokens(): void {
     const nowMs = this.#nowMs();
-    for (const [token, { expiresMs, isRefused }] of this.#checked)
-      if (expiresMs <= nowMs || !(isRefused || this.#options.isRenewedByUse)) this.#checked.delete(token);
-    this.#maxChecked = Math.max(MAX_CHECKED, 2 * this.#checked.size);
+    for (const [token, { expiresMs, isRefused }] of this.#verifiedTokens)
+      if (expiresMs <= nowMs || !(isRefused || this.#options.isRenewedByUse))
+        this.#verifiedTokens.delete(token);
+    this.#evictionThreshold = Math.max(TOKEN_CACHE_SIZE, 2 * this.#verifiedTokens.size);
   }
 }
 
 /** Returns whether revisions after the login show that the clocks were set back. Unlike `isRefused`, that survives a restart. */
-function isContradicted(claim: Claim, { store }: TokenState): boolean {
+function wasClockSetBack(claim: Claim, { store }: TokenState): boolean {
   if (claim.login === null || store === undefined) return false;
   const [revision, timeMs] = claim.login;
   if ((store.stamps.stepBack?.[0] ?? 0) > revision) return true;
@@ -158,7 +159,7 @@ function loginOf(revision: unknown, timeMs: number | null): Login | null {
   return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
 }
 
-function claimOfOwn(token: string, key: string): Claim | null {
+function claimOfNativeToken(token: string, key: string): Claim | null {
   const [content = "", signature = "", ...more] = token.split(".");
   const expected = Buffer.from(signatureOf(content, key));
   const given = Buffer.from(signature);
@@ -179,7 +180,7 @@ function signedJwt(
     throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
   }
   const exp = Math.floor(expiresMs / 1000);
-  return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterOf(key) });
+  return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterClaimOf(key) });
 }
 
 function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
@@ -193,7 +194,7 @@ function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
     cluster,
   } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
-  if (cluster !== undefined && cluster !== clusterOf(key)) return null;
+  if (cluster !== undefined && cluster !== clusterClaimOf(key)) return null;
   // Another program with the operator's key chooses its own lifetimes.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
@@ -202,7 +203,7 @@ function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
 }
 
 /** Returns the JWT's `cluster` claim. A restore changes the token key, so old JWTs are rejected even if the signing keys stay. */
-function clusterOf(key: string): string {
+function clusterClaimOf(key: string): string {
   return hash("sha256", `cluster ${key}`, "base64url").slice(0, 16);
 }
 

@@ -9,15 +9,19 @@ import { loadSegments } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
 import { withRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
-import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
+import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot, readFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
 import { MAX_BUMPED_REVISION } from "../engine/storage/recovery/restored-state.ts";
-import { corrupted } from "../engine/storage/refusal.ts";
-import { chunksOf, loadSnapshot, SnapshotEnd } from "../engine/storage/snapshot/snapshot-file.ts";
+import { corruptFileError } from "../engine/storage/refusal.ts";
+import {
+  readFileInChunks,
+  loadSnapshot,
+  SnapshotEndDetector,
+} from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
   openPart,
-  PIECE_BYTES,
+  SEGMENT_CHUNK_BYTES,
   spoolFileOf,
   verifyPart,
   type FilePart,
@@ -45,7 +49,7 @@ export async function readBackupFile(
   }
   const content = await readBackupCheckpoint(fs, path);
   const whole = await openPart(fs, path, content.info.totalBytes);
-  return orClose(whole.file, async () => {
+  return closeOnError(whole.file, async () => {
     await loadSegmentsFrom(whole, content);
     if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
     // The file was only read, so a failure to close it loses nothing.
@@ -55,7 +59,7 @@ export async function readBackupFile(
 
 /** Reads the beginning of a backup in the present format of RaftKV. The store lacks what is in the segments. */
 export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<SnapshotContent> {
-  return loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
+  return loadSnapshot(path, firstFileOf(path, readFileInChunks(fs, path)));
 }
 
 /** Resolves to null if the file is something else, or missing. */
@@ -66,7 +70,7 @@ async function readEtcdSnapshot(
 ): Promise<Backup | null> {
   const file = await fs.openRead(path);
   if (file === null) return null;
-  return orClose(file, async () => {
+  return closeOnError(file, async () => {
     if (!isBoltFile(file)) return file.close().then(() => null);
     const bolt = new BoltReader(path, file);
     await checkSnapshotHash(bolt, progress);
@@ -80,12 +84,12 @@ async function readEtcdSnapshot(
 
 /** Yields the checkpoint with which a backup begins. It is text, so a zero byte shows early that the file is no backup. */
 async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  const end = new SnapshotEnd();
+  const end = new SnapshotEndDetector();
   for await (const chunk of chunks) {
     const text = chunk.subarray(0, end.take(chunk));
     const zero = text.indexOf(0);
     yield zero === -1 ? text : text.subarray(0, zero);
-    if (zero !== -1) throw corrupted(path, null, NO_SNAPSHOT);
+    if (zero !== -1) throw corruptFileError(path, null, NO_SNAPSHOT);
     if (end.isReached) return;
   }
 }
@@ -106,13 +110,13 @@ function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<vo
 
 async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {
   const hash = createHash("sha256");
-  for (let at = 0; at < snapshotBytes; at += PIECE_BYTES) {
-    hash.update(await file.read(at, Math.min(PIECE_BYTES, snapshotBytes - at)));
+  for (let at = 0; at < snapshotBytes; at += SEGMENT_CHUNK_BYTES) {
+    hash.update(await file.read(at, Math.min(SEGMENT_CHUNK_BYTES, snapshotBytes - at)));
   }
   const padding = Buffer.alloc(BLOCK_BYTES - (snapshotBytes % BLOCK_BYTES));
   const expected = Buffer.concat([padding, hash.update(padding).digest()]);
   if (!expected.equals(await file.read(snapshotBytes, 2 * BLOCK_BYTES))) {
-    throw corrupted(path, snapshotBytes, NO_SNAPSHOT);
+    throw corruptFileError(path, snapshotBytes, NO_SNAPSHOT);
   }
 }
 

@@ -1,8 +1,8 @@
 import type { ByteString } from "../base/byte-string.ts";
-import { isDamage, RaftKvError } from "../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../base/errors.ts";
 import type { KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../engine/kv/key-version.ts";
-import { ALL_KEYS, type RevisionStore } from "../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
@@ -17,7 +17,7 @@ export async function* exportLines(
   chunks: AsyncIterable<Uint8Array>,
   directory: string,
   onKey: () => void = () => {},
-  range: KeyRange = ALL_KEYS,
+  range: KeyRange = FULL_KEY_RANGE,
 ): AsyncGenerator<string> {
   const file = await spool(chunks, directory);
   // The open file stays readable after it is unlinked.
@@ -38,13 +38,13 @@ export function* storeLines(
   onKey: () => void,
   onDamaged: (key: ByteString) => void,
 ): Generator<string> {
-  for (const version of store.versionsAt(ALL_KEYS, store.revision)) {
+  for (const version of store.versionsAt(FULL_KEY_RANGE, store.revision)) {
     if (version === null) continue;
     try {
       yield lineOf(store, version);
       onKey();
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
       onDamaged(version.key);
     }
   }

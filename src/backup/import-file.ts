@@ -9,8 +9,8 @@
 import { RaftKvError } from "../base/errors.ts";
 import { encodingOf } from "../base/text-encoding.ts";
 import { JsonCursor } from "./json-cursor.ts";
-import { readLines } from "./json-lines.ts";
-import { contentOf, type Line } from "./records.ts";
+import { readJsonLines } from "./json-lines.ts";
+import { decodeImportRecord, type ImportLine } from "./records.ts";
 
 /** How many bytes are peeked to detect the format: enough for the first field of an object. */
 const HEAD_BYTES = 128;
@@ -18,7 +18,7 @@ const ETCD_RESPONSE = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const ARRAY_OR_INDENTED = /^\s*(?:\[|\{\s*\n)/;
 const BYTE_ORDER_MARK = Buffer.from("\uFEFF");
 
-const DROPPED = {
+const DROPPED_FIELD_WARNINGS = {
   lease: "keys that had a lease in etcd, and now do not expire",
   flags: "keys whose Consul flags were dropped",
 };
@@ -30,22 +30,22 @@ const DROPPED = {
 export async function* readImportFile(
   file: AsyncIterable<Uint8Array>,
   warn: (warning: string) => void,
-): AsyncGenerator<readonly Line[]> {
+): AsyncGenerator<readonly ImportLine[]> {
   const { head, chunks } = await withHead(inUtf8(file));
   const isLines = ![ETCD_RESPONSE, ARRAY_OR_INDENTED].some((form) => form.test(head.toString()));
   const counts = { lease: 0, flags: 0 };
-  for await (const lines of isLines ? readLines(chunks) : readValues(new JsonCursor(chunks), warn)) {
+  for await (const lines of isLines ? readJsonLines(chunks) : readValues(new JsonCursor(chunks), warn)) {
     for (const { dropped } of lines) if (dropped !== undefined) counts[dropped] += 1;
     yield lines;
   }
   for (const what of ["lease", "flags"] as const)
-    if (counts[what] > 0) warn(`${DROPPED[what]}: ${counts[what]}`);
+    if (counts[what] > 0) warn(`${DROPPED_FIELD_WARNINGS[what]}: ${counts[what]}`);
 }
 
 async function* readValues(
   cursor: JsonCursor,
   warn: (warning: string) => void,
-): AsyncGenerator<readonly Line[]> {
+): AsyncGenerator<readonly ImportLine[]> {
   for (let head = await cursor.peek(HEAD_BYTES); head !== ""; head = await cursor.peek(HEAD_BYTES)) {
     if (head.startsWith("[")) yield* readArray(cursor, "");
     else if (ETCD_RESPONSE.test(head)) yield* readEtcdResponse(cursor, warn);
@@ -56,7 +56,7 @@ async function* readValues(
 async function* readEtcdResponse(
   cursor: JsonCursor,
   warn: (warning: string) => void,
-): AsyncGenerator<readonly Line[]> {
+): AsyncGenerator<readonly ImportLine[]> {
   let [found, counted, hasValues] = [0, 0, false];
   await cursor.expect("{");
   do {
@@ -75,7 +75,7 @@ async function* readEtcdResponse(
   if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`);
 }
 
-async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly Line[]> {
+async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly ImportLine[]> {
   let count = 0;
   await cursor.expect("[");
   if (await cursor.accept("]")) return;
@@ -83,9 +83,9 @@ async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<read
   while ((await cursor.expect(",", "]")) === ",");
 }
 
-async function readRecord(cursor: JsonCursor, path?: string): Promise<Line> {
+async function readRecord(cursor: JsonCursor, path?: string): Promise<ImportLine> {
   const { value, place } = await cursor.value(path);
-  return { ...place, ...contentOf(value, place) };
+  return { ...place, ...decodeImportRecord(value, place) };
 }
 
 /** Yields the file in UTF-8, without a byte order mark. */

@@ -5,7 +5,7 @@ import type { FrontendClient } from "../cli-client/frontend-client.ts";
 import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_ANSWER_BYTES } from "../engine/kv/log-rules.ts";
 import { countGarbage } from "./garbage.ts";
-import { LineError, type Line } from "./records.ts";
+import { LineError, type ImportLine } from "./records.ts";
 
 interface Clients {
   readonly etcd: EtcdClient;
@@ -19,7 +19,7 @@ interface LineBatch {
   /** The TTL of the one new lease that all keys of the batch share; null for no lease. */
   readonly ttl: number | null;
   readonly keys: Set<string>;
-  readonly lines: Line[];
+  readonly lines: ImportLine[];
   bytes: number;
 }
 
@@ -42,7 +42,7 @@ const OVERLOADED_PAUSE_MS = 100;
  * ended.
  */
 export async function importLines(
-  records: AsyncIterable<readonly Line[]>,
+  records: AsyncIterable<readonly ImportLine[]>,
   clients: Clients,
   timeoutMs: number,
   onImported: (lines: number) => void,
@@ -50,9 +50,9 @@ export async function importLines(
   let imported = 0;
   const inFlight = new Map<LineBatch, Promise<void>>();
   const errors: unknown[] = [];
-  const put = async (lines: readonly Line[], isPlain: boolean): Promise<void> => {
+  const put = async (lines: readonly ImportLine[], isPlain: boolean): Promise<void> => {
     try {
-      await whileOverloaded(() => putLines(lines, isPlain, clients), timeoutMs);
+      await retryWhileOverloaded(() => putLines(lines, isPlain, clients), timeoutMs);
       onImported((imported += lines.length));
     } catch (error) {
       const [first, second] = lines;
@@ -88,14 +88,14 @@ export async function importLines(
 }
 
 /** Yields all lines before a bad one, and then throws its LineError. */
-async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerator<LineBatch> {
+async function* batchesOf(records: AsyncIterable<readonly ImportLine[]>): AsyncGenerator<LineBatch> {
   let batch: LineBatch | null = null;
   try {
     for await (const lines of records) {
       for (const line of lines) {
         const bytes = line.key.length + line.value.length;
         const isPlain = line.ttl === null && textOf(line.key) !== null && textOf(line.value) !== null;
-        if (batch !== null && (batch.isPlain !== isPlain || !hasRoom(batch, line, bytes))) {
+        if (batch !== null && (batch.isPlain !== isPlain || !fitsInBatch(batch, line, bytes))) {
           yield batch;
           batch = null;
         }
@@ -112,13 +112,13 @@ async function* batchesOf(records: AsyncIterable<readonly Line[]>): AsyncGenerat
   if (batch !== null) yield batch;
 }
 
-function hasRoom(batch: LineBatch, { ttl }: Line, bytes: number): boolean {
+function fitsInBatch(batch: LineBatch, { ttl }: ImportLine, bytes: number): boolean {
   const maxLines = batch.isPlain ? MAX_PLAIN_LINES : MAX_TRANSACTION_LINES;
   return batch.ttl === ttl && batch.bytes + bytes <= MAX_BATCH_BYTES && batch.lines.length < maxLines;
 }
 
 /** Repeats `call` while the cluster is overloaded, for up to `timeoutMs`. */
-async function whileOverloaded(call: () => Promise<void>, timeoutMs: number): Promise<void> {
+async function retryWhileOverloaded(call: () => Promise<void>, timeoutMs: number): Promise<void> {
   const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
     try {
@@ -133,7 +133,7 @@ async function whileOverloaded(call: () => Promise<void>, timeoutMs: number): Pr
 
 /** Writes lines with the same TTL atomically. A single line is sent as a plain Put, so only Put's size limit applies to it. */
 async function putLines(
-  lines: readonly Line[],
+  lines: readonly ImportLine[],
   isPlain: boolean,
   { etcd, frontend }: Clients,
 ): Promise<void> {

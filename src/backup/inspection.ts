@@ -30,14 +30,14 @@ import { decodeStateFile, type ServerState } from "../engine/storage/state-file.
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
 import { openPart, verifyPart } from "../engine/storage/values/segment-reading.ts";
-import { readNamed } from "../engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../engine/storage/recovery/log-recovery.ts";
 
 /** Why a file cannot be used. In JSON it is only its message. */
-export class Fault {
+export class FileFault {
   readonly message: string;
   readonly code: "damaged" | "newer";
 
-  constructor(message: string, code: Fault["code"] = "damaged") {
+  constructor(message: string, code: FileFault["code"] = "damaged") {
     this.message = message;
     this.code = code;
   }
@@ -47,10 +47,10 @@ export class Fault {
   }
 }
 
-/** Converts a caught RaftKvError to a `Fault`, and rethrows any other error. */
-export function faultOf(error: unknown): Fault {
+/** Converts a caught RaftKvError to a `FileFault`, and rethrows any other error. */
+export function fileFaultOf(error: unknown): FileFault {
   if (!(error instanceof RaftKvError)) throw error;
-  return new Fault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
+  return new FileFault(error.message, error instanceof NewerFormatError ? "newer" : "damaged");
 }
 
 export interface FileInspection {
@@ -58,7 +58,7 @@ export interface FileInspection {
   /** null if the file is damaged or cannot be read. */
   readonly content: FileContent | null;
   /** Why the content is null. Begins with the path. */
-  readonly damage: Fault | null;
+  readonly damage: FileFault | null;
 }
 
 export type FileContent =
@@ -96,14 +96,14 @@ export interface LogInspection {
   /** The entries before the first damage. */
   readonly entries: readonly InspectedEntry[];
   /** null if the file is not damaged. Begins with the path. */
-  readonly damage: Fault | null;
+  readonly damage: FileFault | null;
 }
 
 /** What a start of the server would do. */
 export type StartOutcome =
   /** The server would start after these repairs, described in one line each. */
   | { readonly kind: "starts"; readonly repairs: readonly string[] }
-  | { readonly kind: "refuses"; readonly why: Fault }
+  | { readonly kind: "refuses"; readonly why: FileFault }
   | { readonly kind: "running" };
 
 export interface ServerInspection {
@@ -167,7 +167,7 @@ export async function inspectSnapshot(fs: FileSystem, path: string): Promise<Fil
 export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspection> {
   const entries: InspectedEntry[] = [];
   try {
-    const bytes = await readNamed(fs, path);
+    const bytes = await readRequiredFile(fs, path);
     const add = (entry: Entry): number => entries.push(inspectEntry(entry));
     // All writes are shown, because one file is not enough to identify duplicate retries.
     if (isFormat1LogFile(basename(path)))
@@ -175,7 +175,7 @@ export async function inspectLog(fs: FileSystem, path: string): Promise<LogInspe
     else scanLogFile(path, bytes, add);
     return { entries, damage: null };
   } catch (error) {
-    return { entries, damage: faultOf(error) };
+    return { entries, damage: fileFaultOf(error) };
   }
 }
 
@@ -228,7 +228,7 @@ async function inspectFiles(
   const { stateFile, directory } = serverFiles(stateDir, serverId);
   if (!fs.exists(stateFile)) return [];
   const first = await inspectFile(stateFile, async () => {
-    const bytes = await readNamed(fs, stateFile);
+    const bytes = await readRequiredFile(fs, stateFile);
     const old = decodeFormat1State(stateFile, bytes);
     if (old === null) return { kind: "state", state: decodeStateFile(stateFile, bytes) };
     return {
@@ -245,8 +245,8 @@ async function inspectFiles(
     const path = `${directory}/${name}`;
     logs.push(
       await inspectFile(path, async () => {
-        if (isFormat1LogFile(name)) return inspectFormat1LogFile(path, await readNamed(fs, path));
-        const { header, entries } = readLogFile(path, await readNamed(fs, path), identity);
+        if (isFormat1LogFile(name)) return inspectFormat1LogFile(path, await readRequiredFile(fs, path));
+        const { header, entries } = readLogFile(path, await readRequiredFile(fs, path), identity);
         const { firstIndex } = header;
         return { kind: "log", firstIndex, lastIndex: firstIndex + entries.length - 1 };
       }),
@@ -274,7 +274,7 @@ export interface Checkpoint {
 export async function checkpointBeside(fs: FileSystem, directory: string): Promise<Checkpoint | null> {
   const path = `${resolve(directory)}.json`;
   const { content } = await inspectFile(path, async () => {
-    return { kind: "state", state: decodeStateFile(path, await readNamed(fs, path)) };
+    return { kind: "state", state: decodeStateFile(path, await readRequiredFile(fs, path)) };
   });
   return content?.kind === "state" ? checkpointOf(fs, directory, content.state) : null;
 }
@@ -348,7 +348,7 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   try {
     return { path, content: await read(), damage: null };
   } catch (error) {
-    return { path, content: null, damage: faultOf(error) };
+    return { path, content: null, damage: fileFaultOf(error) };
   }
 }
 
@@ -367,6 +367,6 @@ async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId
     await closeSegments(segments);
     return { kind: "starts", repairs };
   } catch (error) {
-    return { kind: "refuses", why: faultOf(error) };
+    return { kind: "refuses", why: fileFaultOf(error) };
   }
 }

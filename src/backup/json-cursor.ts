@@ -1,5 +1,5 @@
 /** Reads JSON of any size from a stream, one value at a time. It only finds where a value ends: JSON.parse does the rest. */
-import { LineError, MAX_RECORD_BYTES, parseJson, type RecordPlace } from "./records.ts";
+import { LineError, MAX_RECORD_BYTES, parseRecordJson, type RecordPlace } from "./records.ts";
 
 const [NEWLINE, SPACE, QUOTE, COMMA, BACKSLASH] = Buffer.from('\n ",\\');
 const [OPEN_ARRAY, CLOSE_ARRAY, OPEN_OBJECT, CLOSE_OBJECT] = Buffer.from("[]{}");
@@ -61,7 +61,7 @@ export class JsonCursor {
       if (length > MAX_RECORD_BYTES) throw new LineError(place, `it has more than ${MAX_RECORD_BYTES} bytes`);
       if (!(await this.#readChunk())) throw new LineError(place, "the file ends too early");
     }
-    const value = parseJson(Buffer.concat(parts), place);
+    const value = parseRecordJson(Buffer.concat(parts), place);
     if (value === undefined) throw new LineError(place, "it is not JSON: expected a value");
     return { value, place };
   }

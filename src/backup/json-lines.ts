@@ -7,7 +7,14 @@
  * `ttl` is in seconds. A key that has it is deleted when its lease has not been renewed for so long.
  */
 import { bytesToJson } from "../base/json-bytes.ts";
-import { contentOf, LineError, MAX_RECORD_BYTES, parseJson, type Line, type LineContent } from "./records.ts";
+import {
+  decodeImportRecord,
+  LineError,
+  MAX_RECORD_BYTES,
+  parseRecordJson,
+  type ImportLine,
+  type LineContent,
+} from "./records.ts";
 
 const NEWLINE = 0x0a;
 
@@ -21,12 +28,14 @@ export function formatLine({ key, value, ttl }: LineContent): string {
  * Yields the lines of a stream in order, several at a time, and skips empty ones. Throws LineError for a bad line after
  * it has yielded all lines before it.
  */
-export async function* readLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly Line[]> {
+export async function* readJsonLines(
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<readonly ImportLine[]> {
   let number = 0;
   let rest = Buffer.alloc(0);
   for await (const chunk of chunks) {
     const bytes = Buffer.concat([rest, chunk]);
-    const lines: Line[] = [];
+    const lines: ImportLine[] = [];
     let start = 0;
     for (let end = bytes.indexOf(NEWLINE); end !== -1; end = bytes.indexOf(NEWLINE, start)) {
       number += 1;
@@ -47,7 +56,7 @@ export async function* readLines(chunks: AsyncIterable<Uint8Array>): AsyncGenera
 }
 
 /** Returns no line for an empty one. Throws LineError. */
-function parseLine(bytes: Buffer, number: number): readonly Line[] {
-  const record = parseJson(bytes, { number });
-  return record === undefined ? [] : [{ number, ...contentOf(record, { number }) }];
+function parseLine(bytes: Buffer, number: number): readonly ImportLine[] {
+  const record = parseRecordJson(bytes, { number });
+  return record === undefined ? [] : [{ number, ...decodeImportRecord(record, { number }) }];
 }

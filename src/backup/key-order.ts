@@ -40,7 +40,7 @@ export async function* lastOfEachKey<Item extends Keyed>(
     if (bytes >= runBytes) await writeRun();
   }
   await writeRun();
-  yield* merged(runs);
+  yield* mergeRuns(runs);
 }
 
 function bytesOf({ key }: Keyed): number {
@@ -62,11 +62,11 @@ function* inPages<Item extends Keyed>(items: readonly Item[]): Generator<readonl
 }
 
 /** Merges the first half of the runs with the second. For a key that both have, the later run wins. */
-async function* merged<Item extends Keyed>(runs: readonly Pages<Item>[]): AsyncGenerator<readonly Item[]> {
+async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): AsyncGenerator<readonly Item[]> {
   if (runs.length <= 1) return yield* runs[0] ?? [];
   const middle = runs.length >> 1;
-  await using earlier = new KeyCursor(merged(runs.slice(0, middle)));
-  await using later = new KeyCursor(merged(runs.slice(middle)));
+  await using earlier = new KeyCursor(mergeRuns(runs.slice(0, middle)));
+  await using later = new KeyCursor(mergeRuns(runs.slice(middle)));
   let page: Item[] = [];
   let bytes = 0;
   for (;;) {

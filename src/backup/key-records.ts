@@ -6,9 +6,9 @@ import {
   type RecordHead,
   type SegmentInfo,
 } from "../engine/kv/store/value-segment.ts";
-import { corrupted } from "../engine/storage/refusal.ts";
+import { corruptFileError } from "../engine/storage/refusal.ts";
 
-export interface KeyRecord {
+export interface StreamedKeyRecord {
   readonly head: RecordHead;
   readonly key: ByteString;
 }
@@ -18,17 +18,17 @@ export async function* keyRecords(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
   maxFieldBytes: number = Infinity,
-): AsyncGenerator<readonly KeyRecord[]> {
+): AsyncGenerator<readonly StreamedKeyRecord[]> {
   let rest = Buffer.alloc(0);
   for await (const chunk of chunks) {
     const bytes = Buffer.concat([rest, chunk]);
-    const records: KeyRecord[] = [];
+    const records: StreamedKeyRecord[] = [];
     let at = 0;
     while (at + RECORD_HEAD_BYTES <= bytes.length) {
       const head = readRecordHead(bytes, at);
       if (Math.max(head.keyLength, head.valueLength) > maxFieldBytes) {
         yield records;
-        throw corrupted(path, null, "a record is damaged");
+        throw corruptFileError(path, null, "a record is damaged");
       }
       const end = at + RECORD_HEAD_BYTES + head.keyLength;
       if (end > bytes.length) break;

@@ -64,10 +64,12 @@ export async function takeLeaderSnapshot(
 /** Returns the member that was called, or behind a frontend the running server that has applied the most. */
 function mostAdvanced({ members, memberId }: ClusterStatus): MemberStatus | undefined {
   if (memberId !== undefined) return members.find(({ id }) => id === memberId);
-  return members.filter((member) => applied(member) > 0).toSorted((a, b) => applied(b) - applied(a))[0];
+  return members
+    .filter((member) => appliedIndexOf(member) > 0)
+    .toSorted((a, b) => appliedIndexOf(b) - appliedIndexOf(a))[0];
 }
 
-function applied({ server }: MemberStatus): number {
+function appliedIndexOf({ server }: MemberStatus): number {
   return server?.lastApplied ?? 0;
 }
 

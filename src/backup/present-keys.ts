@@ -6,13 +6,13 @@ import { crc32 } from "node:zlib";
 import type { ByteString } from "../base/byte-string.ts";
 import { isInRange, type KeyRange } from "../engine/kv/key-range.ts";
 import type { LeaseId } from "../engine/kv/key-version.ts";
-import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../engine/kv/store/revision-store.ts";
 import type { SegmentInfo } from "../engine/kv/store/value-segment.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { isFormat1Snapshot } from "../engine/storage/legacy/format1-snapshot.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
-  checkedPieces,
+  verifiedChunks,
   openPart,
   spoolFileOf,
   type FilePart,
@@ -79,9 +79,9 @@ export async function openPresentKeys(fs: FileSystem, path: string, directory: s
 }
 
 /** Counts the keys without reading values. Rejects with RaftKvError. */
-export async function countKeys(keys: PresentKeys): Promise<number> {
+export async function countPresentKeys(keys: PresentKeys): Promise<number> {
   let count = 0;
-  for await (const page of keys.pages(ALL_KEYS)) for (const _ of page) count += 1;
+  for await (const page of keys.pages(FULL_KEY_RANGE)) for (const _ of page) count += 1;
   return count;
 }
 
@@ -105,10 +105,10 @@ async function* locationsIn(
   // Each segment is its keys file, followed by its values file.
   let { start } = first;
   for (const info of segments) {
-    const pieces = checkedPieces({ ...first, start }, info.keys, KEYS_BYTES);
+    const chunks = verifiedChunks({ ...first, start }, info.keys, KEYS_BYTES);
     let offset = start + info.keys.size;
     let record = 0;
-    for await (const records of keyRecords(first.path, pieces)) {
+    for await (const records of keyRecords(first.path, chunks)) {
       const page: Location[] = [];
       for (const { head, key } of records) {
         const { lease, version, valueLength: length, valueChecksum: checksum } = head;

@@ -28,7 +28,7 @@ export interface RecordPlace {
   readonly path?: string;
 }
 
-export interface Line extends LineContent, RecordPlace {}
+export interface ImportLine extends LineContent, RecordPlace {}
 
 /** A record that cannot be imported. */
 export class LineError extends RaftKvError {
@@ -46,7 +46,7 @@ export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 /** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
 const FORMAT = 1;
 const MAX_SHOWN_LENGTH = 60;
-const BYTES = 'a string or {"base64":"…"}';
+const EXPECTED_BYTES_TEXT = 'a string or {"base64":"…"}';
 
 /** This decoder skips a byte order mark. */
 const decoder = new TextDecoder("utf-8", { fatal: true });
@@ -54,7 +54,7 @@ const decoder = new TextDecoder("utf-8", { fatal: true });
 type Fields = Readonly<Record<string, unknown>>;
 
 /** Returns undefined for white space. Throws LineError. */
-export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
+export function parseRecordJson(bytes: Uint8Array, place: RecordPlace): unknown {
   try {
     const text = decoder.decode(bytes);
     return text.trim() === "" ? undefined : JSON.parse(text);
@@ -66,7 +66,7 @@ export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
 }
 
 /** Converts a record of any supported format. Throws LineError, which names the bad field. */
-export function contentOf(record: unknown, place: RecordPlace): LineContent {
+export function decodeImportRecord(record: unknown, place: RecordPlace): LineContent {
   if (typeof record !== "object" || record === null || Array.isArray(record)) {
     throw new LineError(place, 'it is not of the form {"key":"…","value":"…"}');
   }
@@ -86,13 +86,16 @@ function fromRaftKv({ key, value, ttl = null, ...others }: Fields, place: Record
   }
   const unknown = Object.keys(others).find((name) => name !== "revision" && name !== "at");
   if (unknown !== undefined) {
-    throw new LineError(place, `the field ${shown(unknown)} is unknown: expected "key", "value" or "ttl"`);
+    throw new LineError(
+      place,
+      `the field ${jsonExcerpt(unknown)} is unknown: expected "key", "value" or "ttl"`,
+    );
   }
   const isTtl = ttl === null || (Number.isSafeInteger(ttl) && Number(ttl) > 0);
   if (!isTtl) refuse(place, "ttl", ttl, "a whole number of seconds, at least 1");
   return {
-    key: bytesFromJson(key) ?? refuse(place, "key", key, BYTES),
-    value: bytesFromJson(value) ?? refuse(place, "value", value, BYTES),
+    key: bytesFromJson(key) ?? refuse(place, "key", key, EXPECTED_BYTES_TEXT),
+    value: bytesFromJson(value) ?? refuse(place, "value", value, EXPECTED_BYTES_TEXT),
     ttl: ttl === null ? null : Number(ttl),
   };
 }
@@ -116,11 +119,11 @@ function base64(place: RecordPlace, field: string, value: unknown): ByteString {
 }
 
 function refuse(place: RecordPlace, field: string, value: unknown, expected: string): never {
-  const what = value === undefined ? "missing" : shown(value);
+  const what = value === undefined ? "missing" : jsonExcerpt(value);
   throw new LineError(place, `the field "${field}" is ${what}: expected ${expected}`);
 }
 
-function shown(value: unknown): string {
+function jsonExcerpt(value: unknown): string {
   return shortened(JSON.stringify(value));
 }
 

@@ -4,8 +4,8 @@ import type { KvState } from "../engine/kv/state/kv-state.ts";
 import type { ImportProgress } from "../etcd-files/import.ts";
 import { openArchivedState } from "./archive/archived-state.ts";
 import type { ArchivePoint } from "./archive/choice.ts";
-import type { Mark } from "./archive/layout.ts";
-import type { ArchiveReading } from "./archive/replay.ts";
+import type { ArchivePosition } from "./archive/layout.ts";
+import type { ArchiveReadContext } from "./archive/replay.ts";
 import { bumpRevision, readBumpedBackup } from "./backup-file.ts";
 import type { ObjectStore } from "./objects/object-store.ts";
 import { historyId } from "./archive/coverage-text.ts";
@@ -26,7 +26,7 @@ export interface RestoreSource extends AsyncDisposable {
   /** Identifies the restored state. Members that restore the same state compute the same name. */
   readonly name: string;
   /** Where the state is in its archive, before a bump; null for a file. */
-  readonly archived: (Mark & { readonly clusterId: string }) | null;
+  readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
 }
 
@@ -46,7 +46,7 @@ export async function openSnapshotSource(
 export async function openArchiveSource(
   { open, clusterId, point }: ArchiveSource,
   bump: number,
-  reading: Omit<ArchiveReading, "store">,
+  reading: Omit<ArchiveReadContext, "store">,
 ): Promise<RestoreSource> {
   const { replay, warnings } = await openArchivedState({ ...reading, store: await open() }, clusterId, point);
   const archived = { ...replay.mark, clusterId: replay.base.clusterId };

@@ -45,7 +45,7 @@ export class RaftKvError extends Error {
   }
 }
 
-export function isDamage(error: unknown): error is RaftKvError {
+export function isCorruptionError(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "corruption";
 }
 

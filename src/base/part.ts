@@ -5,7 +5,7 @@ const MAX_INLINE_BYTES = 1000;
  * Returns `bytes[start..end)`: a copy if it is small, otherwise a view. A view of a small buffer takes four times as long as
  * a copy, because the bytes have to be moved out of the buffer object first.
  */
-export function part(bytes: Buffer, start: number, end: number): Buffer {
+export function sliceOrCopy(bytes: Buffer, start: number, end: number): Buffer {
   if (end - start > MAX_INLINE_BYTES) return bytes.subarray(start, end);
   const copy = Buffer.allocUnsafe(end - start);
   bytes.copy(copy, 0, start, end);

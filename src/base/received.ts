@@ -6,7 +6,7 @@ export function invalid(message: string): RaftKvError {
 }
 
 /** Returns a term, an index, an id or a size. Throws RaftKvError "invalidArgument" if it cannot be one. */
-export function counter(name: string, value: number): number {
+export function checkedCounter(name: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 0) return value;
   throw invalid(`${name} is ${value}; it must be a whole number from 0 to 2^53 - 1`);
 }

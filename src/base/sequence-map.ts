@@ -1,6 +1,6 @@
-const FIRST_SLOTS = 8;
-const NO_KEYS = Array.from({ length: FIRST_SLOTS }, () => 0);
-const NO_VALUES = Array.from({ length: FIRST_SLOTS }, () => undefined);
+const INITIAL_SLOTS = 8;
+const NO_KEYS = Array.from({ length: INITIAL_SLOTS }, () => 0);
+const NO_VALUES = Array.from({ length: INITIAL_SLOTS }, () => undefined);
 
 /**
  * A map for nearly consecutive integer keys, such as the ids of in-flight calls. Unlike a Map, it does not retain
@@ -9,10 +9,10 @@ const NO_VALUES = Array.from({ length: FIRST_SLOTS }, () => undefined);
  * Example: with 8 slots, keys 17 and 18 use slots 1 and 2. Key 25 also maps to slot 1, so it goes to an overflow Map.
  */
 export class SequenceMap<V> {
-  /** A key's low bits select its slot. Colliding keys go to `#others`. */
+  /** A key's low bits select its slot. Colliding keys go to `#overflow`. */
   #keys: number[] = NO_KEYS.slice();
   #values: (V | undefined)[] = NO_VALUES.slice();
-  #others: Map<number, V> | null = null;
+  #overflow: Map<number, V> | null = null;
   #size = 0;
 
   get size(): number {
@@ -22,7 +22,7 @@ export class SequenceMap<V> {
   get(key: number): V | undefined {
     const slot = key & (this.#keys.length - 1);
     const value = this.#values[slot];
-    return value !== undefined && this.#keys[slot] === key ? value : this.#others?.get(key);
+    return value !== undefined && this.#keys[slot] === key ? value : this.#overflow?.get(key);
   }
 
   set(key: number, value: V): void {
@@ -35,8 +35,8 @@ export class SequenceMap<V> {
   delete(key: number): void {
     const slot = key & (this.#keys.length - 1);
     if (this.#values[slot] !== undefined && this.#keys[slot] === key) this.#values[slot] = undefined;
-    else if (this.#others?.delete(key) !== true) return;
-    else if (this.#others.size === 0) this.#others = null;
+    else if (this.#overflow?.delete(key) !== true) return;
+    else if (this.#overflow.size === 0) this.#overflow = null;
     this.#size -= 1;
   }
 
@@ -48,7 +48,7 @@ export class SequenceMap<V> {
   }
 
   #entries(): (readonly [key: number, value: V])[] {
-    const entries: (readonly [number, V])[] = [...(this.#others ?? [])];
+    const entries: (readonly [number, V])[] = [...(this.#overflow ?? [])];
     this.#values.forEach((value, slot) => {
       if (value !== undefined) entries.push([this.#keys[slot] as number, value]);
     });
@@ -61,7 +61,7 @@ export class SequenceMap<V> {
       this.#keys[slot] = key;
       this.#values[slot] = value;
     } else {
-      (this.#others ??= new Map()).set(key, value);
+      (this.#overflow ??= new Map()).set(key, value);
     }
   }
 
@@ -70,7 +70,7 @@ export class SequenceMap<V> {
     const length = 2 * this.#keys.length;
     this.#keys = Array.from({ length }, () => 0);
     this.#values = Array.from({ length }, () => undefined);
-    this.#others = null;
+    this.#overflow = null;
     for (const [key, value] of entries) this.#place(key, value);
   }
 }

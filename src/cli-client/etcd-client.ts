@@ -1,5 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
-import { endingIn, isUnknownCall } from "../client-core/meaning.ts";
+import { findErrorStatus, isUnimplemented } from "../client-core/meaning.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { STATUS } from "../net/grpc/status.ts";
 import { rpcByName, RPCS } from "../client-core/rpcs.ts";
@@ -9,7 +9,7 @@ import type { Messages, Services } from "../../proto/index.ts";
 import type { CodecOptions } from "../net/wire/message-codec.ts";
 
 /** Decodes 64-bit integers as signed decimal strings, because commands print them as JSON, where a number would be rounded. */
-const OPTIONS: CodecOptions = {
+const CODEC_OPTIONS: CodecOptions = {
   kinds: {
     int64: "decimal",
     uint64: "decimal",
@@ -23,24 +23,24 @@ const OPTIONS: CodecOptions = {
 };
 
 /** A generated type as OPTIONS decodes it. Servers always send the header of a response. */
-type Received<Value> = Value extends bigint
+type DecodedMessage<Value> = Value extends bigint
   ? string
   : Value extends Buffer
     ? Value
     : {
-        readonly [Field in keyof Value]: Received<
+        readonly [Field in keyof Value]: DecodedMessage<
           Field extends "header" ? NonNullable<Value[Field]> : Value[Field]
         >;
       };
 
 /** A generated type as a command sends it. */
-type Sent<Value> = Value extends bigint
+type RequestMessage<Value> = Value extends bigint
   ? string | number
   : Value extends Buffer
     ? Uint8Array
-    : { readonly [Field in keyof Value]?: Sent<Value[Field]> };
+    : { readonly [Field in keyof Value]?: RequestMessage<Value[Field]> };
 
-export type EtcdKeyValue = Received<Messages["mvccpb.KeyValue"]>;
+export type EtcdKeyValue = DecodedMessage<Messages["mvccpb.KeyValue"]>;
 export type EtcdPermission = Messages["authpb.Permission"];
 
 type Prefixed<Service extends string, Rpcs> = { [M in keyof Rpcs & string as `${Service}/${M}`]: Rpcs[M] };
@@ -50,7 +50,7 @@ type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
   Prefixed<"Cluster", Services["etcdserverpb.Cluster"]> &
   Prefixed<"Auth", Services["etcdserverpb.Auth"]>;
 
-type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
+type EtcdResponse<M extends keyof EtcdRpcs> = DecodedMessage<EtcdRpcs[M]["response"]>;
 
 /** Calls the API of etcd at a frontend, for a command. */
 export class EtcdClient implements Disposable {
@@ -68,11 +68,11 @@ export class EtcdClient implements Disposable {
   /** Calls a method such as "KV/Range". Rejects with RaftKvError. */
   async call<M extends keyof EtcdRpcs>(
     method: M,
-    request: Sent<EtcdRpcs[M]["request"]> & object,
+    request: RequestMessage<EtcdRpcs[M]["request"]> & object,
     timeoutMs?: number,
   ): Promise<EtcdResponse<M>> {
     const [service = "", name = ""] = method.split("/");
-    const rpc = rpcByName(`etcdserverpb.${service}`, name, OPTIONS);
+    const rpc = rpcByName(`etcdserverpb.${service}`, name, CODEC_OPTIONS);
     try {
       return (await this.#connection.call(rpc, request, timeoutMs)) as EtcdResponse<M>;
     } catch (error) {
@@ -99,12 +99,12 @@ export class EtcdClient implements Disposable {
       await this.#connection.call(RPCS.whoAmI, {});
       return (await this.call("Auth/AuthStatus", {})).enabled;
     } catch (error) {
-      if (!isUnknownCall(error)) throw error;
+      if (!isUnimplemented(error)) throw error;
     }
     try {
       await this.call("Auth/Authenticate", {});
     } catch (error) {
-      const status = endingIn(error)?.status;
+      const status = findErrorStatus(error)?.status;
       if (status === STATUS.failedPrecondition) return false;
       if (status !== STATUS.invalidArgument) throw error;
     }

@@ -23,7 +23,7 @@ type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 let definitions: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
-function frontEnd(): ServiceDefinition {
+function frontEndDefinition(): ServiceDefinition {
   definitions ??= protoLoader().fromJSON(schema.toJSON(), {
     keepCase: true,
     longs: Number,
@@ -53,7 +53,7 @@ export class FrontendClient implements Disposable {
     timeoutMs?: number,
   ): Promise<ResponseOf<"FrontEnd", M>> {
     const reply = await this.#connection.call(
-      defined(frontEnd()[method], `no RPC FrontEnd.${method}`),
+      defined(frontEndDefinition()[method], `no RPC FrontEnd.${method}`),
       request,
       timeoutMs,
     );

@@ -1,9 +1,9 @@
 import type { ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import {
-  endingOf,
+  errorStatusOf,
   isCertificateRefusal,
-  isUnknownCall,
+  isUnimplemented,
   mayHaveApplied,
   outageOf,
 } from "../client-core/meaning.ts";
@@ -15,15 +15,15 @@ import { codeOfStatus } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { pathsWhere, RPC } from "../net/methods.ts";
-import { Connection, type ConnectionSettings } from "../client-core/connection.ts";
-import type { Dialing, Endpoint } from "../client-core/endpoint.ts";
+import { FailoverConnection, type FailoverSettings } from "../client-core/connection.ts";
+import type { DialSettings, Endpoint } from "../client-core/endpoint.ts";
 import { EndpointPicker, type DialFailure } from "../client-core/endpoint-picker.ts";
 import { KvError } from "../client-core/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 /** The paths of methods that change nothing, so that a failure never leaves their outcome unknown. */
-const READS = pathsWhere(
+const READ_ONLY_PATHS = pathsWhere(
   ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
@@ -34,7 +34,7 @@ const REPEATABLE_WRITES: ReadonlySet<string> = new Set(
 const LEADER_READS = pathsWhere(({ frontend }, path) => frontend === "read" || path === RPC.KV.Range.path);
 
 /** Returns how a call may be repeated until a member with a leader answers; null if it needs no leader, or must be sent once. */
-function repetitionOf(path: string, request: object): "read" | "write" | null {
+function retryModeOf(path: string, request: object): "read" | "write" | null {
   if ("serializable" in request && request.serializable === true) return null;
   if (LEADER_READS.has(path) || (path === RPC.KV.Txn.path && onlyReads(request))) return "read";
   return REPEATABLE_WRITES.has(path) ? "write" : null;
@@ -53,7 +53,7 @@ export class FrontendConnection implements Disposable {
   #address = "";
   /** Holds the endpoint for calls that are sent only once. It is created lazily, because it loads grpc-js. */
   #picker: EndpointPicker | null = null;
-  #failover: Connection | null = null;
+  #failover: FailoverConnection | null = null;
 
   /**
    * Addresses are "host:port", and are tried in their order. `timeoutMs` limits each call, unless the call has its own limit. A response
@@ -80,14 +80,14 @@ export class FrontendConnection implements Disposable {
     // Loading the library must not use up the timeout.
     grpcJs();
     const budget = { deadline: performance.now() + timeoutMs };
-    const repetition = this.#addresses.length > 1 ? repetitionOf(rpc.path, request) : null;
+    const repetition = this.#addresses.length > 1 ? retryModeOf(rpc.path, request) : null;
     if (repetition !== null) {
       const answer = this.failover(null)[repetition](rpc, request, budget);
       return answer.catch((error: unknown) => this.rethrow(error));
     }
-    const attempt = await (await this.reach(timeoutMs, rpc.path)).send(rpc, request, budget);
+    const attempt = await (await this.connect(timeoutMs, rpc.path)).send(rpc, request, budget);
     if ("response" in attempt) return attempt.response;
-    throw this.#explained(attempt.error, rpc.path, timeoutMs);
+    throw this.#callError(attempt.error, rpc.path, timeoutMs);
   }
 
   /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
@@ -99,14 +99,14 @@ export class FrontendConnection implements Disposable {
     try {
       return await this.call(rpc, request);
     } catch (error) {
-      if (!isUnknownCall(error)) throw error;
+      if (!isUnimplemented(error)) throw error;
       const why = `the cluster at ${this.#address} is too old ${purpose}: upgrade its members and frontends`;
       throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
     }
   }
 
   /** Resolves when an address has accepted a connection. Rejects with RaftKvError, at once if nothing listens. */
-  async reach(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
+  async connect(timeoutMs = this.#timeoutMs, path: string | null = null): Promise<Endpoint> {
     this.#picker ??= new EndpointPicker(this.#dialing({}), this.#addresses, 0);
     return (
       this.#picker.current ??
@@ -118,8 +118,8 @@ export class FrontendConnection implements Disposable {
    * Returns a connection that retries at the next address when a member fails. It uses `login` if the dialer's token is
    * refused.
    */
-  failover(login: ConnectionSettings["login"], needsLeader = true): Connection {
-    return (this.#failover ??= new Connection({
+  failover(login: FailoverSettings["login"], needsLeader = true): FailoverConnection {
+    return (this.#failover ??= new FailoverConnection({
       ...this.#dialing(needsLeader ? { hasleader: "true" } : {}),
       addresses: this.#addresses,
       first: 0,
@@ -135,8 +135,8 @@ export class FrontendConnection implements Disposable {
     if (code === "unknownOutcome") throw new RaftKvError(code, message, { cause });
     if (cause instanceof KvError) this.rethrow(cause);
     const status = cause instanceof Error && "metadata" in cause ? (cause as ServiceError) : null;
-    if (status !== null && (code !== "unavailable" || endingOf(status).reason !== null))
-      throw this.#explained(status, null, this.#timeoutMs);
+    if (status !== null && (code !== "unavailable" || errorStatusOf(status).reason !== null))
+      throw this.#callError(status, null, this.#timeoutMs);
     if (code !== "unavailable") throw new RaftKvError("failedPrecondition", message, { cause: error });
     const what = `the cluster at ${this.#addresses.join(", ")} did not answer within ${this.#timeoutMs / 1000} s`;
     throw new RaftKvError(code, `${what}: see "raftkv status"`, { cause: error });
@@ -156,18 +156,18 @@ export class FrontendConnection implements Disposable {
   #whyNotConnected({ address, timeoutMs, tlsError }: DialFailure, path: string | null): string {
     const { resolver } = this.#dialer.network;
     const { host } = splitAddress(address);
-    if (resolver.known(host).length === 0)
+    if (resolver.cachedAddresses(host).length === 0)
       return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
     // A member that waits for its cluster accepts the connection, and stays silent.
     if (timeoutMs !== null)
-      return `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${whereToLook(path)}`;
+      return `no answer from ${address} within ${timeoutMs / 1000} s: nothing was done; ${diagnosisHint(path)}`;
     if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
     const advice =
       'check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"';
     return `no frontend answers at ${address}: ${advice}`;
   }
 
-  #dialing(headers: Readonly<Record<string, string>>): Dialing {
+  #dialing(headers: Readonly<Record<string, string>>): DialSettings {
     const { tls, credentials } = this.#dialer;
     return {
       grpc: grpcJs(),
@@ -183,9 +183,9 @@ export class FrontendConnection implements Disposable {
   }
 
   /** Words a failed call for the user. `path` is null if the call is known to have had no effect. */
-  #explained(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
+  #callError(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#address;
-    const ending = endingOf(error);
+    const ending = errorStatusOf(error);
     const { reason } = ending;
     const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
@@ -196,7 +196,7 @@ export class FrontendConnection implements Disposable {
     if (reason === "invalidToken") {
       return explain("permissionDenied", `${address} does not accept the login any more: log in again`);
     }
-    const changesNothing = path === null || READS.has(path);
+    const changesNothing = path === null || READ_ONLY_PATHS.has(path);
     if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
@@ -208,7 +208,7 @@ export class FrontendConnection implements Disposable {
         cluster: `the cluster did not answer (${details})`,
       }[outage];
       return changesNothing
-        ? explain("unavailable", `${message}: ${whereToLook(path)}`)
+        ? explain("unavailable", `${message}: ${diagnosisHint(path)}`)
         : explain("unknownOutcome", `${message}: a change may still take effect`);
     }
     const code = codeOfStatus(ending.status, reason);
@@ -216,7 +216,7 @@ export class FrontendConnection implements Disposable {
       const advice = "give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key";
       return explain(code, `${address}: ${details}: ${advice}`);
     }
-    if (isUnknownCall(error)) {
+    if (isUnimplemented(error)) {
       const advice = "give one with --address";
       return explain(code, `${address} is not a frontend, nor a client port of this release: ${advice}`);
     }
@@ -224,6 +224,6 @@ export class FrontendConnection implements Disposable {
   }
 }
 
-function whereToLook(path: string | null): string {
+function diagnosisHint(path: string | null): string {
   return path === RPC.FrontEnd.Status.path ? "see the log of that process" : 'see "raftkv status"';
 }

@@ -34,7 +34,7 @@ export function openChannel(
   return new SocketChannel(grpcJs(), pinnedAddress(address), {
     lookUp,
     round,
-    secure: tls === null ? null : (plain) => secured(plain, hostOf(address), tls),
+    secure: tls === null ? null : (plain) => startTls(plain, hostOf(address), tls),
     options: {
       "grpc.max_receive_message_length": maxResponseBytes,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
@@ -51,7 +51,7 @@ async function lookUp(host: string): Promise<readonly string[]> {
 }
 
 /** Makes the TLS handshake. Rejects if the server's certificate is not accepted. */
-async function secured(plain: Socket, host: string, tls: ClientTls): Promise<Socket> {
+async function startTls(plain: Socket, host: string, tls: ClientTls): Promise<Socket> {
   const socket = connect({
     socket: plain,
     // SNI does not allow an IP address as the server name.

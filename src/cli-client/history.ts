@@ -1,10 +1,10 @@
 /** Calls the service History of raft.proto, at a frontend or a member. */
 import type {
-  Change,
+  HistoryChange,
   ChangesPage,
   ChangesQuery,
-  Moment,
-  MomentQuery,
+  RevisionTime,
+  RevisionTimeQuery,
 } from "../engine/kv/history/history-types.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { CHANGES, MOMENT } from "../net/wire/history-codec.ts";
@@ -16,7 +16,7 @@ const PURPOSE = "to show its history";
 export interface HistoryCalls {
   /** Rejects if `firstRevision` or the cursor is compacted, or a revision is in the future. */
   changes(query: ChangesQuery): Promise<ChangesPage>;
-  moment(query: MomentQuery): Promise<Moment>;
+  moment(query: RevisionTimeQuery): Promise<RevisionTime>;
 }
 
 export class HistoryClient implements HistoryCalls, Disposable {
@@ -30,7 +30,7 @@ export class HistoryClient implements HistoryCalls, Disposable {
     return this.#connection.callIfKnown(CHANGES, query, PURPOSE);
   }
 
-  moment(query: MomentQuery): Promise<Moment> {
+  moment(query: RevisionTimeQuery): Promise<RevisionTime> {
     return this.#connection.callIfKnown(MOMENT, query, PURPOSE);
   }
 
@@ -40,7 +40,7 @@ export class HistoryClient implements HistoryCalls, Disposable {
 }
 
 /** Yields the changes of all pages of a query. `limit` is the size of a page. */
-export async function* allChanges(source: HistoryCalls, query: ChangesQuery): AsyncGenerator<Change> {
+export async function* allChanges(source: HistoryCalls, query: ChangesQuery): AsyncGenerator<HistoryChange> {
   let cursor = query.cursor ?? "";
   do {
     const page = await source.changes({ ...query, cursor });

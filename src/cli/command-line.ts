@@ -16,7 +16,7 @@ import { historyCommand } from "./commands/keys/history.ts";
 import { importCommand } from "./commands/files/import.ts";
 import { inspectCommand } from "./commands/files/inspect.ts";
 import { withOldFields } from "./legacy/json-fields.ts";
-import { currentSpelling } from "./legacy/spellings.ts";
+import { rewriteLegacyArgs } from "./legacy/spellings.ts";
 import { listCommand } from "./commands/keys/list.ts";
 import { lockCommand } from "./commands/keys/lock.ts";
 import {
@@ -49,12 +49,12 @@ import {
   WAYS_TO_RUN,
   type CommandGroups,
 } from "./shared/help.ts";
-import { done, UsageError, type CommandResult } from "./shared/result.ts";
+import { done, UsageError, type CliResult } from "./shared/result.ts";
 import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
 import { simulateCommand } from "./commands/simulate/simulate.ts";
 import { snapshotRestoreCommand, snapshotSaveCommand } from "./commands/files/snapshot.ts";
 import { startServerCommand } from "./commands/cluster/start-server.ts";
-import { checkCommand } from "./commands/cluster/check.ts";
+import { checkClusterCommand } from "./commands/cluster/check.ts";
 import { topCommand } from "./commands/cluster/top.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
@@ -81,7 +81,7 @@ import { followFenceCommand, followTakeoverCommand } from "./commands/follow/fol
 import { hasOption } from "./has-option.ts";
 
 /** All commands that `raftkv help commands` lists. */
-export const COMMANDS: CommandGroups = {
+export const COMMAND_GROUPS: CommandGroups = {
   "Keys and values": [
     putCommand,
     getCommand,
@@ -99,7 +99,7 @@ export const COMMANDS: CommandGroups = {
     statusCommand,
     topCommand,
     eventsCommand,
-    checkCommand,
+    checkClusterCommand,
     newClusterCommand,
     startServerCommand,
     stopServerCommand,
@@ -145,7 +145,7 @@ export const COMMANDS: CommandGroups = {
   Other: [
     etcdCommand,
     versionCommand,
-    completionCommand(() => [frontendCommand, serverCommand, ...Object.values(COMMANDS).flat()]),
+    completionCommand(() => [frontendCommand, serverCommand, ...Object.values(COMMAND_GROUPS).flat()]),
   ],
 };
 
@@ -156,20 +156,20 @@ const EVERYDAY_COMMANDS: readonly CliCommand[] = [
   listCommand,
   watchCommand,
   statusCommand,
-  checkCommand,
+  checkClusterCommand,
 ];
 
 const ALL_COMMANDS: readonly CliCommand[] = [
-  ...Object.values(COMMANDS).flat(),
+  ...Object.values(COMMAND_GROUPS).flat(),
   simulateWorkerCommand,
   backupProveCommand,
   chartSecretsCommand,
 ];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
-export async function runCommandLine(typed: readonly string[]): Promise<CommandResult> {
+export async function runCommandLine(typed: readonly string[]): Promise<CliResult> {
   const leading = optionsBeforeCommand(typed);
-  const args = currentSpelling(typed.slice(leading.length));
+  const args = rewriteLegacyArgs(typed.slice(leading.length));
   const [first = ""] = args;
   if (first === "help") return runCommandLine([...args.slice(1), "--help"]);
   if (first === "--version") return runCommandLine(["version", ...args.slice(1)]);
@@ -179,9 +179,9 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
     const command = isServer(args) ? serverCommand : frontendCommand;
     if (!wantsHelp) return command.run(args);
     const isGeneral = args.every((arg) => ["--help", "-h", "--json"].includes(arg));
-    return helpResult(isGeneral ? programHelp(EVERYDAY_COMMANDS, COMMANDS) : commandHelp(command));
+    return helpResult(isGeneral ? programHelp(EVERYDAY_COMMANDS, COMMAND_GROUPS) : commandHelp(command));
   }
-  if (first === "commands" && wantsHelp) return helpResult(commandsHelp(COMMANDS));
+  if (first === "commands" && wantsHelp) return helpResult(commandsHelp(COMMAND_GROUPS));
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
@@ -190,7 +190,7 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
   }
   // The first word may name a group of commands, such as "member".
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
-  const names = Object.values(COMMANDS).flatMap((commands) => commands.map(({ name }) => name));
+  const names = Object.values(COMMAND_GROUPS).flatMap((commands) => commands.map(({ name }) => name));
   if (group.length === 0) {
     const firstWords = names.map((name) => name.replace(/ .*/, ""));
     const hint = suggestion(first, [...firstWords, "help", ...WAYS_TO_RUN.map(([way]) => way)]);
@@ -220,6 +220,6 @@ function isServer(args: readonly string[]): boolean {
   return args.includes("--mode=server") || args[args.indexOf("--mode") + 1] === "server";
 }
 
-function helpResult(help: string): CommandResult {
+function helpResult(help: string): CliResult {
   return done(help, { help, usage: help });
 }

@@ -1,10 +1,10 @@
 /** Loads only the code that the arguments need. A member would otherwise keep every command and the simulator in its memory. */
 import { hasOption } from "./has-option.ts";
-import { currentSpelling } from "./legacy/spellings.ts";
-import type { CommandResult } from "./shared/result.ts";
+import { rewriteLegacyArgs } from "./legacy/spellings.ts";
+import type { CliResult } from "./shared/result.ts";
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */
-export async function dispatch(args: readonly string[]): Promise<CommandResult> {
+export async function dispatch(args: readonly string[]): Promise<CliResult> {
   // Fast paths for the usual ways to start a member. The full parser below handles every form.
   const isPlain = !hasOption(args, "--help", "-h", "--version", "--json");
   if (isPlain && args[0] === "etcd") {
@@ -13,7 +13,7 @@ export async function dispatch(args: readonly string[]): Promise<CommandResult> 
   }
   if (isPlain && args[0] === "--mode" && args[1] === "server") {
     const { serverCommand } = await import("./commands/serve/server.ts");
-    return serverCommand.run(currentSpelling(args));
+    return serverCommand.run(rewriteLegacyArgs(args));
   }
   const { runCommandLine } = await import("./command-line.ts");
   return runCommandLine(args);

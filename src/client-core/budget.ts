@@ -9,13 +9,13 @@ export interface CallOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-export interface Budget {
+export interface TimeBudget {
   /** When the call times out, on the clock of `performance.now()`. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
 }
 
-export function budgetOf({ timeoutMs, signal }: CallOptions, defaultMs: number): Budget {
+export function budgetOf({ timeoutMs, signal }: CallOptions, defaultMs: number): TimeBudget {
   const ms = timeoutMs ?? defaultMs;
   if (typeof ms !== "number" || !(ms > 0))
     throw invalidArgument(`timeoutMs must be a number above 0, not ${ms}`);
@@ -24,7 +24,7 @@ export function budgetOf({ timeoutMs, signal }: CallOptions, defaultMs: number):
   return { deadline: performance.now() + ms, signal };
 }
 
-export function leftMs({ deadline }: Budget): number {
+export function leftMs({ deadline }: TimeBudget): number {
   return Math.min(MAX_TIMER_MS, Math.max(0, deadline - performance.now()));
 }
 
@@ -54,7 +54,7 @@ export function onAbort(signal: AbortSignal | undefined, listener: () => void): 
 }
 
 /** Returns a controller that aborts when any of the signals does. Abort it after use, to remove its listeners from them. */
-export function following(...signals: readonly (AbortSignal | undefined)[]): AbortController {
+export function linkedAbortController(...signals: readonly (AbortSignal | undefined)[]): AbortController {
   const controller = new AbortController();
   for (const signal of signals)
     onAbort(
@@ -65,7 +65,7 @@ export function following(...signals: readonly (AbortSignal | undefined)[]): Abo
 }
 
 /** Settles as `work` does, or resolves to undefined when the budget ends first. */
-export function within<Result>(work: Promise<Result>, budget: Budget): Promise<Result | undefined> {
+export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget): Promise<Result | undefined> {
   let [timer, forget]: [ReturnType<typeof setTimeout>?, (() => void)?] = [];
   return new Promise<Result | undefined>((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(leftMs(budget)));
@@ -78,6 +78,6 @@ export function within<Result>(work: Promise<Result>, budget: Budget): Promise<R
 }
 
 /** Resolves after `ms`, or when the budget ends. */
-export async function sleep(ms: number, { deadline = Infinity, signal }: Partial<Budget>): Promise<void> {
-  await within(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
+export async function sleep(ms: number, { deadline = Infinity, signal }: Partial<TimeBudget>): Promise<void> {
+  await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
 }

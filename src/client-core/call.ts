@@ -1,17 +1,17 @@
 /** The retry loop of a call: send it, log in or change the member if that may help, and send it again. */
 import type { Authenticate, Login } from "./login.ts";
-import { isDenial, isNamed, type Meaning } from "./meaning.ts";
+import { isDenial, hasErrorName, type ErrorClass } from "./meaning.ts";
 
 const MAX_LOGINS = 3;
 
-interface Failed {
+interface FailedAttempt {
   /** The error to throw to the caller. The gRPC status is in its chain of causes. */
   readonly error: Error;
-  readonly remedy: Meaning["remedy"];
+  readonly remedy: ErrorClass["remedy"];
 }
 
 /** The transport-specific steps of one call. Each method may end the call by throwing. */
-export interface Route<Response, Failure extends Failed = Failed> {
+export interface CallSteps<Response, Failure extends FailedAttempt = FailedAttempt> {
   readonly login: Login | null;
   readonly authenticate: Authenticate;
   /** Resolves when the next attempt may be sent. Returns null if it can be sent synchronously. */
@@ -23,8 +23,8 @@ export interface Route<Response, Failure extends Failed = Failed> {
   retry?(failure: Failure): void;
 }
 
-export async function makeCall<Response, Failure extends Failed>(
-  route: Route<Response, Failure>,
+export async function makeCall<Response, Failure extends FailedAttempt>(
+  route: CallSteps<Response, Failure>,
 ): Promise<Response> {
   const { login } = route;
   for (let logins = 0; ;) {
@@ -41,7 +41,7 @@ export async function makeCall<Response, Failure extends Failed>(
       const isRenewed = renewal !== undefined && (await (route.within?.(renewal) ?? renewal)) !== false;
       // etcd also reports "oldToken" to a client with only a certificate, if a user or role changes during the call. A
       // retry cures that.
-      if (!isRenewed && !isNamed(error, "oldToken")) throw error;
+      if (!isRenewed && !hasErrorName(error, "oldToken")) throw error;
     } else if (remedy === null || remedy === "login" || route.retry === undefined) throw error;
     else route.retry(outcome);
   }

@@ -10,7 +10,7 @@ import { STATUS } from "../net/grpc/status.ts";
 
 const SCHEME = "raftkv";
 /** The name of the channel option that passes the DNS lookup function to ChannelResolver. */
-const RESOLVE = "raftkv.resolve";
+const RESOLVE_OPTION = "raftkv.resolve";
 
 const OPTIONS: Grpc.ChannelOptions = {
   // The default window of 64 KiB allows only 1 MB/s at a round trip of 50 ms. A much larger one would delay lease
@@ -37,7 +37,7 @@ export interface Channel {
    */
   readonly tlsAdvice?: string | undefined;
   /** Forbids reconnecting, because a different server may listen at the address by then. */
-  pin(): void;
+  forbidReconnect(): void;
   /** Destroys all sockets, in whatever state they are. */
   close(): void;
 }
@@ -64,7 +64,7 @@ export class SocketChannel implements Channel {
   tlsError: Error | null = null;
   readonly #settings: ChannelSettings;
   /** Controllers that cancel the pending TCP connects, one per IP address. */
-  readonly #connects: AbortController[] = [];
+  readonly #connectAborts: AbortController[] = [];
   /** The sockets that `close` destroys. After a handshake, the TLS socket replaces its TCP socket here. */
   readonly #sockets = new Set<Socket>();
   #mayConnect = true;
@@ -78,7 +78,7 @@ export class SocketChannel implements Channel {
         if (!this.#mayConnect) throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: counting(await this.#adopt(plain)),
+        socket: withByteCount(await this.#trackAndSecure(plain)),
         secure: settings.secure !== null,
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
@@ -87,7 +87,7 @@ export class SocketChannel implements Channel {
     this.client = new grpc.Client(`${SCHEME}:${address}`, credentials, {
       ...OPTIONS,
       ...settings.options,
-      [RESOLVE]: () =>
+      [RESOLVE_OPTION]: () =>
         this.#resolve(address).catch((error: unknown) =>
           grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }),
         ),
@@ -103,7 +103,7 @@ export class SocketChannel implements Channel {
     return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
   }
 
-  pin(): void {
+  forbidReconnect(): void {
     this.#mayConnect = false;
   }
 
@@ -116,23 +116,23 @@ export class SocketChannel implements Channel {
     // the connect.
     setImmediate(() => {
       for (const socket of this.#sockets) socket.destroy();
-      for (const each of this.#connects) each.abort();
+      for (const each of this.#connectAborts) each.abort();
     });
   }
 
   async #resolve(address: string): Promise<Resolution> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = inTurn(ips, this.#settings.round).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.round).map((host) => {
       const connect = new AbortController();
-      this.#connects.push(connect);
+      this.#connectAborts.push(connect);
       // The library passes this object to `net.connect`. Only the signal reaches a socket that is still connecting.
       return { addresses: [{ host, port, signal: connect.signal }] };
     });
     return { ok: true, value: endpoints };
   }
 
-  async #adopt(plain: Socket): Promise<Socket> {
+  async #trackAndSecure(plain: Socket): Promise<Socket> {
     // Errors reach the library through its HTTP/2 session.
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.secure === null) return plain;
@@ -153,7 +153,7 @@ export class SocketChannel implements Channel {
  * Rotates the IP addresses by `round`, because the first one may accept connections but have no leader. They are sorted
  * first, so that round-robin DNS cannot cancel the rotation.
  */
-function inTurn(ips: readonly string[], round: number): readonly string[] {
+function rotateIps(ips: readonly string[], round: number): readonly string[] {
   if (round === 0) return ips;
   const sorted = ips.toSorted();
   const first = round % ips.length;
@@ -161,7 +161,7 @@ function inTurn(ips: readonly string[], round: number): readonly string[] {
 }
 
 /** Wraps a socket so that its `bytesRead` stays correct. Bun's HTTP/2 would otherwise read from the native handle, uncounted. */
-function counting(socket: Socket): Socket {
+function withByteCount(socket: Socket): Socket {
   if (process.versions["bun"] === undefined || socket.destroyed) return socket;
   const stream = new Duplex({
     // No backpressure is needed: HTTP/2 flow control limits what is buffered.
@@ -190,7 +190,7 @@ class ChannelResolver implements Grpc.experimental.Resolver {
   #isStarted = false;
 
   constructor(_: unknown, listener: Grpc.experimental.ResolverListener, options: Grpc.ChannelOptions) {
-    this.#resolve = options[RESOLVE];
+    this.#resolve = options[RESOLVE_OPTION];
     this.#listener = listener;
   }
 

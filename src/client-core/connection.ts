@@ -19,18 +19,18 @@ import {
   leftMs,
   onAbort,
   sleep,
-  within,
-  type Budget,
-  following,
+  withinBudget,
+  type TimeBudget,
+  linkedAbortController,
   type CallOptions,
 } from "./budget.ts";
-import { Endpoint, type Dialing, type Headers } from "./endpoint.ts";
+import { Endpoint, type DialSettings, type Headers } from "./endpoint.ts";
 import { EndpointPicker, PROBE_TIMEOUT } from "./endpoint-picker.ts";
 import { KvError, hasCode } from "./errors.ts";
-import { failureOf, otherCluster, type Failure } from "./failure.ts";
-import { Replacement } from "./replacement.ts";
-import { RPCS, revisionOf } from "./rpcs.ts";
-import { WriteIds, type WriteId } from "./write-ids.ts";
+import { failureOf, foreignClusterFailure, type Failure } from "./failure.ts";
+import { ReplacementDetector } from "./replacement.ts";
+import { RPCS, responseRevision } from "./rpcs.ts";
+import { WriteIdAllocator, type WriteId } from "./write-ids.ts";
 
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 /**
@@ -41,10 +41,10 @@ const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 /** The interval between polls that check whether a replaced cluster has come back. */
-const RETURN: Backoff = { firstMs: 1000, maxMs: 60_000 };
-const RETURN_CALL_MS = 5000;
+const OLD_CLUSTER_POLL: Backoff = { firstMs: 1000, maxMs: 60_000 };
+const OLD_CLUSTER_TIMEOUT_MS = 5000;
 
-export interface ConnectionSettings extends Dialing {
+export interface FailoverSettings extends DialSettings {
   /** The members or frontends, as "host:port". */
   readonly addresses: readonly string[];
   /** The index of the address to try first. The default is random. */
@@ -54,43 +54,43 @@ export interface ConnectionSettings extends Dialing {
 }
 
 /** The state that all attempts of one write share. */
-interface Write {
+interface WriteState {
   id: WriteId | null;
   /** Whether an attempt may have taken effect. */
-  isDoubtful: boolean;
+  mayHaveApplied: boolean;
   /** The retry scope of the endpoint that got the last attempt. Only endpoints with that scope recognise a repeat. */
   retryScope: string | undefined;
 }
 
 /** The retry state of one call. */
-interface Progress {
-  readonly budget: Budget;
+interface CallState {
+  readonly budget: TimeBudget;
   readonly login: Login | null;
   /** The number of attempts and failed dials so far, which determines the backoff. */
   rounds: number;
   /** The endpoint of the last attempt. */
   endpoint: Endpoint | null;
   sentMs: number;
-  last: KvError | null;
+  lastError: KvError | null;
   /** The time that must remain before the deadline for another attempt to be sent. */
   neededMs: number;
   /** The addresses at which another cluster has answered. */
-  readonly foreign: string[];
+  readonly foreignAddresses: string[];
 }
 
-export class Connection {
+export class FailoverConnection {
   /**
    * Watches that are still reading their start revision. Writes wait for them, so that a watch sees all later writes of
    * this client.
    */
   readonly startingWatches = new Set<Promise<unknown>>();
-  readonly #settings: ConnectionSettings;
+  readonly #settings: FailoverSettings;
   /** The dial settings, with the login token added to the headers. */
-  readonly #dialing: Dialing;
+  readonly #dialing: DialSettings;
   readonly #login: Login | null;
   readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   readonly #closing = new AbortController();
-  readonly #ids = new WriteIds();
+  readonly #ids = new WriteIdAllocator();
   readonly #picker: EndpointPicker;
   #openWrites = 0;
   #refusesWrites = false;
@@ -103,20 +103,20 @@ export class Connection {
    */
   #clusterId: bigint | undefined;
   /** The endpoint that was last verified to belong to `#clusterId`. */
-  #verified: Endpoint | null = null;
-  readonly #replacement: Replacement;
+  #verifiedEndpoint: Endpoint | null = null;
+  readonly #replacement: ReplacementDetector;
   #replaced = new AbortController();
-  #successor: Connection | null = null;
+  #successor: FailoverConnection | null = null;
   /** The first connection in the chain of successors. Each replacement of the cluster, as by a restore, adds a successor. */
-  #original: Connection = this;
+  #original: FailoverConnection = this;
   /** Set on the connection to a replacement cluster. Without a login, its first call would run as the certificate's user. */
   #needsLogin = false;
 
-  constructor(settings: ConnectionSettings) {
+  constructor(settings: FailoverSettings) {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
-    this.#replacement = new Replacement(settings.addresses);
+    this.#replacement = new ReplacementDetector(settings.addresses);
     this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
     this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
@@ -135,7 +135,7 @@ export class Connection {
    * The connection to the newest replacement of the cluster, or else the original one. Mirrors and registrations start
    * over there.
    */
-  get latest(): Connection {
+  get latest(): FailoverConnection {
     let latest = this.#original;
     while (latest.#successor !== null) latest = latest.#successor;
     return latest;
@@ -146,7 +146,7 @@ export class Connection {
     return this.#picker.current;
   }
 
-  budgetOf(options: CallOptions = {}): Budget {
+  budgetOf(options: CallOptions = {}): TimeBudget {
     return budgetOf(options, this.#settings.timeoutMs);
   }
 
@@ -154,7 +154,7 @@ export class Connection {
   read<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
-    budget: Budget,
+    budget: TimeBudget,
   ): Promise<Response> {
     return this.#call(rpc, request, budget, null);
   }
@@ -163,16 +163,16 @@ export class Connection {
   async write<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
-    budget: Budget,
+    budget: TimeBudget,
   ): Promise<Response> {
     if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
     this.#openWrites += 1;
-    if (this.startingWatches.size > 0) await within(Promise.allSettled(this.startingWatches), budget);
-    const write: Write = { id: null, isDoubtful: false, retryScope: undefined };
+    if (this.startingWatches.size > 0) await withinBudget(Promise.allSettled(this.startingWatches), budget);
+    const write: WriteState = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
     } catch (cause) {
-      if (!write.isDoubtful) throw cause;
+      if (!write.mayHaveApplied) throw cause;
       throw new KvError(
         "unknownOutcome",
         `the write may or may not take effect: ${(cause as Error).message}`,
@@ -185,10 +185,10 @@ export class Connection {
   }
 
   /** Refuses new writes, and waits for those in flight: `close` would leave their outcome unknown. */
-  async finishWrites(budget: Budget): Promise<void> {
+  async finishWrites(budget: TimeBudget): Promise<void> {
     this.#refusesWrites = true;
     if (this.#openWrites > 0)
-      await within(new Promise<void>((resolve) => (this.#writesEnded = resolve)), budget);
+      await withinBudget(new Promise<void>((resolve) => (this.#writesEnded = resolve)), budget);
   }
 
   /** Logs in, for all calls of this connection. Also succeeds if authentication is off. */
@@ -206,7 +206,7 @@ export class Connection {
     if (addresses.length === 1) return;
     const isRaftKv = this.#picker.latest?.isRaftKv === true;
     const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
-    await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
+    await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv) return;
     const byScope = new Map(
       endpoints.flatMap(({ retryScope, address }) =>
@@ -228,7 +228,7 @@ export class Connection {
   }
 
   /** Connects briefly to learn the endpoint's cluster. etcd reports no retry scope, so its cluster id is compared instead. */
-  async #survey(endpoint: Endpoint): Promise<void> {
+  async #identifyCluster(endpoint: Endpoint): Promise<void> {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
       const attempt = await endpoint.send(
@@ -245,20 +245,20 @@ export class Connection {
   async #call<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: Request,
-    budget: Budget,
-    write: Write | null,
+    budget: TimeBudget,
+    write: WriteState | null,
   ): Promise<Response> {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
-    if (login !== null && this.#needsLogin) await within(this.logIn(), budget);
-    const call: Progress = {
+    if (login !== null && this.#needsLogin) await withinBudget(this.logIn(), budget);
+    const call: CallState = {
       budget,
       login,
       rounds: 0,
       endpoint: this.endpoint,
       sentMs: 0,
-      last: null,
+      lastError: null,
       neededMs: 0,
-      foreign: [],
+      foreignAddresses: [],
     };
     try {
       return await makeCall<Response, Failure>({
@@ -269,7 +269,7 @@ export class Connection {
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#requireTime(budget, call.last);
+          this.#throwIfEnded(budget, call.lastError);
           call.rounds += 1;
           call.sentMs = performance.now();
           const outcome = await this.#attempt(
@@ -279,35 +279,39 @@ export class Connection {
             budget,
             write,
           );
-          if ("error" in outcome) call.last = outcome.error;
+          if ("error" in outcome) call.lastError = outcome.error;
           return outcome;
         },
-        within: (renewal) => within(renewal, budget),
-        retry: (failure) => this.#retry(call, failure, write),
+        within: (renewal) => withinBudget(renewal, budget),
+        retry: (failure) => this.#prepareRetry(call, failure, write),
       });
     } catch (error) {
       // An authentication error carries no cluster id, and may come from a foreign cluster. So the next call tries the
       // next address.
-      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsCheck(call.endpoint))
+      if (
+        hasCode(error, "unauthenticated") &&
+        call.endpoint !== null &&
+        this.#needsClusterCheck(call.endpoint)
+      )
         call.endpoint.abandon();
       throw error;
     }
   }
 
   /** Backs off, and resolves when the call has a token and an endpoint. */
-  async #awaitEndpoint(call: Progress): Promise<void> {
+  async #awaitEndpoint(call: CallState): Promise<void> {
     const { budget, login } = call;
     do {
       if (call.rounds > 0) await sleep(backoffMs(RETRY, call.rounds) * (0.5 + Math.random()), budget);
-      if (login?.token === null && login.pending !== null) await within(login.pending, budget);
-      if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#runOut(call);
-      this.#requireTime(budget, call.last);
+      if (login?.token === null && login.pending !== null) await withinBudget(login.pending, budget);
+      if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#failAtDeadline(call);
+      this.#throwIfEnded(budget, call.lastError);
       if (this.endpoint === null)
-        await within(this.#picker.openNext(this.closed), budget).catch((error: KvError) => {
+        await withinBudget(this.#picker.openNext(this.closed), budget).catch((error: KvError) => {
           this.#replacement.recordFailure(error);
-          if (call.foreign.length > 0) return;
+          if (call.foreignAddresses.length > 0) return;
           if (error.code === "unauthenticated") throw error;
-          call.last = error;
+          call.lastError = error;
         });
       call.endpoint = this.endpoint;
       if (call.endpoint === null) call.rounds += 1;
@@ -315,27 +319,27 @@ export class Connection {
   }
 
   /** Waits until the deadline and then throws, so that a rate limit also slows down a program that retries at once. */
-  async #runOut({ budget, last }: Progress): Promise<void> {
-    const stop = following(budget.signal, this.closed);
+  async #failAtDeadline({ budget, lastError }: CallState): Promise<void> {
+    const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(leftMs(budget), stop);
     stop.abort();
-    this.#requireTime({ deadline: 0, signal: budget.signal }, last);
+    this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
   }
 
   /** Prepares a retry, and abandons the endpoint if it has failed. Throws if the call must not be sent again. */
-  #retry(call: Progress, { error, remedy }: Failure, write: Write | null): void {
-    const { budget, foreign } = call;
+  #prepareRetry(call: CallState, { error, remedy }: Failure, write: WriteState | null): void {
+    const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
       // A restored cluster can have fewer members. After one round, the call does not wait for the other addresses.
-      if (this.#successor !== null && foreign.includes(endpoint.address)) throw error;
-      foreign.push(endpoint.address);
+      if (this.#successor !== null && foreignAddresses.includes(endpoint.address)) throw error;
+      foreignAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => foreign.includes(address))) throw error;
+    if (this.#settings.addresses.every((address) => foreignAddresses.includes(address))) throw error;
     // The deadline is checked first: a call that timed out or was aborted is no reason to abandon the member.
-    this.#requireTime(budget, error);
+    this.#throwIfEnded(budget, error);
     if (remedy === "otherMember" && leftMs(budget) > RETRY.firstMs) endpoint.abandon();
-    if (write?.isDoubtful === true && write.retryScope === undefined) throw error;
+    if (write?.mayHaveApplied === true && write.retryScope === undefined) throw error;
     const { factor, minMs, maxMs } = AFTER_OVERLOAD;
     const tookMs = performance.now() - call.sentMs;
     call.neededMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
@@ -355,14 +359,14 @@ export class Connection {
     endpoint: Endpoint,
     rpc: Rpc<Request, Response>,
     request: Request,
-    budget: Budget,
-    write: Write | null,
+    budget: TimeBudget,
+    write: WriteState | null,
   ): Promise<{ readonly response: Response } | Failure> {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
-    if (this.#needsCheck(endpoint) && !isPreliminary) {
+    if (this.#needsClusterCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check)) return check;
-      this.#requireTime(budget, null);
+      this.#throwIfEnded(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -376,24 +380,25 @@ export class Connection {
       rpc,
       request,
       budget,
-      write === null ? {} : this.#prepare(write, endpoint),
+      write === null ? {} : this.#prepareWrite(write, endpoint),
     );
-    if ("response" in attempt && this.#isOfCluster(attempt.response, endpoint)) {
+    if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
-      this.#revision = revisionOf(attempt.response) || this.#revision;
+      this.#revision = responseRevision(attempt.response) || this.#revision;
       return attempt;
     }
-    const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : otherCluster(endpoint.address);
+    const failure =
+      "error" in attempt ? failureOf(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
     this.#replacement.recordFailure(failure.error);
-    if (write !== null && failure.effect !== "none") write.isDoubtful = failure.effect !== "noneEver";
+    if (write !== null && failure.effect !== "none") write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
 
-  #needsCheck(endpoint: Endpoint): boolean {
-    return this.#clusterId !== undefined && endpoint !== this.#verified;
+  #needsClusterCheck(endpoint: Endpoint): boolean {
+    return this.#clusterId !== undefined && endpoint !== this.#verifiedEndpoint;
   }
 
-  #isOfCluster(
+  #verifyCluster(
     { header }: { readonly header?: { readonly cluster_id: bigint | string } | null },
     endpoint: Endpoint,
   ): boolean {
@@ -401,19 +406,19 @@ export class Connection {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n) return true;
     this.#clusterId ??= clusterId;
-    if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
+    if (endpoint !== this.#verifiedEndpoint && endpoint.sourceClusterId === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
-    this.#verified = clusterId === this.#clusterId ? endpoint : null;
+    this.#verifiedEndpoint = clusterId === this.#clusterId ? endpoint : null;
     this.#trackReplacement(endpoint.address, clusterId);
-    return this.#verified !== null;
+    return this.#verifiedEndpoint !== null;
   }
 
   #trackReplacement(address: string, clusterId: bigint): void {
     if (clusterId === this.#clusterId) {
       this.#replacement.recordOwn(address);
-      this.#dismissSuccessor();
+      this.#closeSuccessor();
     } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
-      const successor = new Connection({
+      const successor = new FailoverConnection({
         ...this.#settings,
         first: this.#settings.addresses.indexOf(address),
       });
@@ -424,7 +429,7 @@ export class Connection {
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
       this.#replaced.abort();
-      void this.#lookForReturn(successor.closed);
+      void this.#pollForOldCluster(successor.closed);
     }
   }
 
@@ -432,12 +437,12 @@ export class Connection {
    * Polls for the original cluster. The supposed replacement may be an unrelated cluster that answered during an
    * outage, and an idle program would never notice.
    */
-  async #lookForReturn(signal: AbortSignal): Promise<void> {
-    for (let looks = 1; ; looks++) {
+  async #pollForOldCluster(signal: AbortSignal): Promise<void> {
+    for (let polls = 1; ; polls++) {
       // Unlike `sleep`, this timer lets the program exit.
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(RETURN, looks)).unref());
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL, polls)).unref());
       if (signal.aborted) return;
-      await this.read(RPCS.members, {}, budgetOf({ signal }, RETURN_CALL_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, budgetOf({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
     }
   }
 
@@ -445,28 +450,28 @@ export class Connection {
    * Closes the connections to replacement clusters, because this cluster is back. Their mirrors and registrations start
    * over here.
    */
-  #dismissSuccessor(): void {
+  #closeSuccessor(): void {
     const successor = this.#successor;
     if (successor === null) return;
     this.#successor = null;
     this.#replaced = new AbortController();
-    successor.#dismissSuccessor();
+    successor.#closeSuccessor();
     successor.#replaced.abort();
     successor.close();
   }
 
   /** Asks the endpoint for its retry scope. Resolves to the reason why the write cannot be sent there, or to null if it can. */
-  async #awaitScope(write: Write, endpoint: Endpoint, budget: Budget): Promise<KvError | null> {
-    await within(endpoint.askForScope(), budget);
-    this.#requireTime(budget, null);
+  async #awaitScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
+    await withinBudget(endpoint.askForScope(), budget);
+    this.#throwIfEnded(budget, null);
     if (!endpoint.isUsable) return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
-    if (!write.isDoubtful || endpoint.retryScope !== undefined) return null;
+    if (!write.mayHaveApplied || endpoint.retryScope !== undefined) return null;
     return new KvError("unavailable", `${endpoint.address} would not recognise the write`);
   }
 
   /** Returns the send options for an attempt of a write. Throws KvError if the attempt could apply the write twice. */
-  #prepare(write: Write, { address, retryScope, user }: Endpoint): Parameters<Endpoint["send"]>[3] {
-    if (write.isDoubtful && retryScope !== write.retryScope)
+  #prepareWrite(write: WriteState, { address, retryScope, user }: Endpoint): Parameters<Endpoint["send"]>[3] {
+    if (write.mayHaveApplied && retryScope !== write.retryScope)
       throw new KvError(
         "clusterChanged",
         `${address} would not recognise the write: it is of another cluster`,
@@ -474,10 +479,10 @@ export class Connection {
     write.retryScope = retryScope;
     if (retryScope === undefined) return { until: this.closed };
     write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
-    return { headers: { [CLIENT_CALL]: write.id.header(write.isDoubtful) } };
+    return { headers: { [CLIENT_CALL]: write.id.header(write.mayHaveApplied) } };
   }
 
-  #requireTime(budget: Budget, last: KvError | null): void {
+  #throwIfEnded(budget: TimeBudget, last: KvError | null): void {
     if (budget.signal?.aborted === true) throw abortError(budget.signal);
     this.closed.throwIfAborted();
     if (leftMs(budget) >= 1) return;

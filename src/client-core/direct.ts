@@ -4,18 +4,18 @@
  */
 import { defined } from "../base/assert.ts";
 import { expectedError, type RaftKvError } from "../base/errors.ts";
-import type { CallEnd, CallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
+import type { CallEnd, GrpcCallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import { callUnary } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { RPCS } from "./rpcs.ts";
 import { makeCall } from "./call.ts";
 import type { Authenticate, Login } from "./login.ts";
-import { meaningIn } from "./meaning.ts";
+import { classifyError } from "./meaning.ts";
 
 /**
  * Calls `send`, and repeats it after a login if the server asks for one. Rejects with the RaftKvError of `send` or
@@ -32,7 +32,7 @@ export function callDirectly<Response>(
     send: () =>
       send().then(
         (response) => ({ response }),
-        (error: unknown) => ({ error: expectedError(error), remedy: meaningIn(error)?.remedy ?? null }),
+        (error: unknown) => ({ error: expectedError(error), remedy: classifyError(error)?.remedy ?? null }),
       ),
   });
 }
@@ -59,11 +59,11 @@ export class DirectTransport implements Disposable {
   async send<Request, Response>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
-    options: CallOptions,
+    options: GrpcCallOptions,
   ): Promise<Response> {
     const { promise, resolve } = Promise.withResolvers<readonly [Buffer | null, CallEnd]>();
     const message = frameMessage(rpc.requestSerialize(request));
-    const call = callUnary(this.#client, rpc.path, message, options, (...outcome) => resolve(outcome));
+    const call = sendUnaryRequest(this.#client, rpc.path, message, options, (...outcome) => resolve(outcome));
     this.#calls.add(call);
     const [answer, { error, isUnprocessed }] = await promise;
     this.#calls.delete(call);

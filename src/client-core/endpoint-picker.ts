@@ -6,7 +6,7 @@
  */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { sleep } from "./budget.ts";
-import { Endpoint, type Dialing } from "./endpoint.ts";
+import { Endpoint, type DialSettings } from "./endpoint.ts";
 
 /** The timeout of a probe. It grows with each round of the addresses without an answer, so that a slow link gets through. */
 export const PROBE_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 16_000 };
@@ -22,7 +22,7 @@ export interface DialFailure {
 }
 
 export class EndpointPicker {
-  readonly #dialing: Dialing;
+  readonly #dialing: DialSettings;
   readonly #addresses: readonly string[];
   readonly #firstIndex: number;
   #endpoint: Endpoint | null = null;
@@ -32,7 +32,7 @@ export class EndpointPicker {
   #silentDials = 0;
   #dialedMs = Infinity;
 
-  constructor(dialing: Dialing, addresses: readonly string[], firstIndex: number) {
+  constructor(dialing: DialSettings, addresses: readonly string[], firstIndex: number) {
     this.#dialing = dialing;
     this.#addresses = addresses;
     this.#firstIndex = firstIndex;

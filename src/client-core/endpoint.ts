@@ -5,14 +5,14 @@
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { leftMs, onAbort, type Budget } from "./budget.ts";
-import { callUnary, type Attempt } from "./unary.ts";
+import { leftMs, onAbort, type TimeBudget } from "./budget.ts";
+import { startUnaryCall, type UnaryOutcome } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
 import { failureOf } from "./failure.ts";
-import { endingOf, isCertificateRefusal } from "./meaning.ts";
+import { errorStatusOf, isCertificateRefusal } from "./meaning.ts";
 import { RPCS } from "./rpcs.ts";
-import { CHECK_MS, Silence } from "./silence.ts";
+import { CHECK_MS, SilenceDetector } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
 
 /** How long a connection with only watches may be silent before it is probed. */
@@ -20,7 +20,7 @@ const IDLE_MS = 2000;
 
 export type Headers = Readonly<Record<string, string>>;
 
-export interface Dialing {
+export interface DialSettings {
   /** The grpc-js library. It is passed in, because members import this module and must not load the library. */
   readonly grpc: typeof Grpc;
   /** Opens a channel. `round` counts earlier dials of the address: each round prefers another IP address of the host. */
@@ -47,37 +47,37 @@ export class Endpoint {
   /** Endpoints with the same retry scope recognise each other's repeated writes. undefined if this endpoint recognises none. */
   retryScope: string | undefined;
   /** If the endpoint's cluster is a standby that has taken over: the id of its former source, in hexadecimal. */
-  continues: string | undefined;
+  sourceClusterId: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
-  readonly #dialing: Dialing;
+  readonly #dialing: DialSettings;
   readonly #channel: Channel;
-  readonly #silence: Silence;
+  readonly #silence: SilenceDetector;
   readonly #probeMs: number;
   readonly #calls = new Set<OpenCall>();
-  #checks: ReturnType<typeof setInterval> | undefined;
-  #heardMs = 0;
-  #asking: Promise<void> | null = null;
-  #askAgain: ReturnType<typeof setTimeout> | undefined;
+  #livenessTimer: ReturnType<typeof setInterval> | undefined;
+  #lastAnswerMs = 0;
+  #scopeRequest: Promise<void> | null = null;
+  #scopeExpiry: ReturnType<typeof setTimeout> | undefined;
   #isProbing = false;
   #isAbandoned = false;
 
   /** `probeMs` is the timeout of the cheap calls that check whether the server is alive. */
-  constructor(dialing: Dialing, address: string, probeMs: number, round: number = 0) {
+  constructor(dialing: DialSettings, address: string, probeMs: number, round: number = 0) {
     this.address = address;
     this.#dialing = dialing;
     this.#probeMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silence = new Silence(probeMs);
+    this.#silence = new SilenceDetector(probeMs);
   }
 
   /** Connects without sending a call, and starts no liveness probes. Calls that are never retried use this instead of `open`. */
-  async connect(budget: Budget): Promise<"connected" | "failed" | "silent"> {
+  async connect(budget: TimeBudget): Promise<"connected" | "failed" | "silent"> {
     const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
     const channel = this.#channel.client.getChannel();
     for (;;) {
       const state = channel.getConnectivityState(true);
-      if (state === READY) this.#channel.pin();
+      if (state === READY) this.#channel.forbidReconnect();
       if (state !== IDLE && state !== CONNECTING) return state === READY ? "connected" : "failed";
       if (leftMs(budget) === 0) return "silent";
       await new Promise((resolve) =>
@@ -90,7 +90,7 @@ export class Endpoint {
   async open(signal: AbortSignal): Promise<void> {
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
-      this.continues = attempt.response.continues;
+      this.sourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,
@@ -100,8 +100,8 @@ export class Endpoint {
       this.abandon();
       throw this.#tlsFailure(attempt.error) ?? failureOf(attempt.error, this).error;
     }
-    this.#channel.pin();
-    if (!this.#isAbandoned) this.#checks = setInterval(() => this.#check(), CHECK_MS).unref();
+    this.#channel.forbidReconnect();
+    if (!this.#isAbandoned) this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS).unref();
   }
 
   /**
@@ -117,9 +117,10 @@ export class Endpoint {
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
       // The answer is cached only briefly, because the cluster may gain a retry scope when its upgrade finishes.
-      if (!this.#isAbandoned) this.#askAgain = setTimeout(() => (this.#asking = null), IDLE_MS).unref();
+      if (!this.#isAbandoned)
+        this.#scopeExpiry = setTimeout(() => (this.#scopeRequest = null), IDLE_MS).unref();
     };
-    return (this.#asking ??= this.isRaftKv ? ask() : Promise.resolve());
+    return (this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve());
   }
 
   get tlsError(): Error | null {
@@ -135,18 +136,18 @@ export class Endpoint {
   send<Request, Response>(
     rpc: Rpc<Request, Response>,
     request: Request,
-    budget: Budget,
+    budget: TimeBudget,
     { headers = {}, until }: { readonly headers?: Headers; readonly until?: AbortSignal | undefined } = {},
-  ): Promise<Attempt<Response>> {
+  ): Promise<UnaryOutcome<Response>> {
     return new Promise((resolve) => {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
       const sent = { message, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
-      const cancel = callUnary(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
+      const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget) each();
         this.#silence.callEnded(requestBytes);
-        if ("response" in attempt) this.#answered();
-        this.#ended(open);
+        if ("response" in attempt) this.#recordAnswer();
+        this.#removeCall(open);
         resolve(attempt);
       });
       this.#silence.callStarted(requestBytes);
@@ -171,9 +172,9 @@ export class Endpoint {
     );
     const open = { sentMs: Infinity, cancel: (): void => stream.cancel() };
     this.#calls.add(open);
-    stream.on("data", () => this.#answered());
+    stream.on("data", () => this.#recordAnswer());
     stream.once("status", () => {
-      this.#ended(open);
+      this.#removeCall(open);
       // If a stream is cancelled right after its creation, grpc-js reports that but still starts it. So it is cancelled
       // again.
       setImmediate(open.cancel);
@@ -184,31 +185,31 @@ export class Endpoint {
   /** Cancels the calls that can be retried elsewhere, and closes the connection once the remaining calls have ended. */
   abandon(): void {
     this.#isAbandoned = true;
-    clearInterval(this.#checks);
-    clearTimeout(this.#askAgain);
+    clearInterval(this.#livenessTimer);
+    clearTimeout(this.#scopeExpiry);
     for (const { cancel } of this.#calls) cancel?.();
     if (this.#calls.size === 0) this.#channel.close();
   }
 
-  #ended(call: OpenCall): void {
+  #removeCall(call: OpenCall): void {
     this.#calls.delete(call);
     if (this.#isAbandoned && this.#calls.size === 0) this.#channel.close();
   }
 
-  #answered(): void {
-    this.#heardMs = performance.now();
-    this.#silence.answered();
+  #recordAnswer(): void {
+    this.#lastAnswerMs = performance.now();
+    this.#silence.recordAnswer();
   }
 
   /**
    * Probes a silent endpoint, and abandons it if the probe times out. A paused member or a dead link never closes the
    * connection.
    */
-  #check(): void {
+  #checkLiveness(): void {
     this.#silence.check(this.#channel.receivedBytes);
     if (this.#isProbing && this.#silence.isTooLong) return this.abandon();
     const nowMs = performance.now();
-    const silentMs = nowMs - this.#heardMs;
+    const silentMs = nowMs - this.#lastAnswerMs;
     if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS) return;
     if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS)) return;
     void this.#probe();
@@ -221,8 +222,9 @@ export class Endpoint {
     this.#silence.probeStarted();
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
-    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember") this.#answered();
-    else if (this.#heardMs < sentMs) this.abandon();
+    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember")
+      this.#recordAnswer();
+    else if (this.#lastAnswerMs < sentMs) this.abandon();
   }
 
   /**
@@ -234,7 +236,7 @@ export class Endpoint {
     if (onTlsFailure === undefined) return null;
     const { tlsError, tlsAdvice } = this.#channel;
     // RaftKV completes the handshake even with a bad client certificate, and explains the problem in the call's status.
-    const isRefused = isCertificateRefusal(endingOf(status));
+    const isRefused = isCertificateRefusal(errorStatusOf(status));
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined) return null;

@@ -1,10 +1,10 @@
 /** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
-import { classify, endingOf, type Meaning } from "./meaning.ts";
+import { classify, errorStatusOf, type ErrorClass } from "./meaning.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 
-export interface Failure extends Omit<Meaning, "code"> {
+export interface Failure extends Omit<ErrorClass, "code"> {
   readonly error: KvError;
 }
 
@@ -12,7 +12,7 @@ export function failureOf(
   cause: ServiceError,
   { address, isRaftKv }: { readonly address: string; readonly isRaftKv: boolean },
 ): Failure {
-  const ending = endingOf(cause);
+  const ending = errorStatusOf(cause);
   const { code, effect, remedy } = classify(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${explanationOf(cause.details, ending.reason)}`, { cause }),
@@ -25,7 +25,7 @@ export function failureOf(
  * Returns the failure for a response from a foreign cluster. A write gets one only if a frontend has just replaced its
  * cluster.
  */
-export function otherCluster(address: string): Failure {
+export function foreignClusterFailure(address: string): Failure {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }

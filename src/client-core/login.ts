@@ -1,7 +1,7 @@
 /** Holds a user's auth token. Concurrent calls that need a new token share one login. */
 import type { Clock } from "../base/clock.ts";
 import type { Credentials } from "../net/credentials.ts";
-import { isNamed, meaningIn } from "./meaning.ts";
+import { hasErrorName, classifyError } from "./meaning.ts";
 
 /** The minimum time between logins after denials. Each login costs a password hash, and in etcd also a log entry. */
 const PAUSE_MS = 1000;
@@ -60,13 +60,13 @@ export class Login {
   /** Logs in if that may help a call that was refused with `sentToken`. Resolves to whether to send it again. Rejects as `authenticate`. */
   async renew(refusal: Error, sentToken: string | null, authenticate: Authenticate): Promise<boolean> {
     if (this.#token !== null && this.#token !== sentToken) return true;
-    if (meaningIn(refusal)?.remedy === "login") {
+    if (classifyError(refusal)?.remedy === "login") {
       // etcd refuses a login that comes with an invalid token.
       this.#token = null;
       return this.logIn(authenticate);
     }
     // The token was accepted, and a new one has no more rights.
-    if (this.#token !== null && isNamed(refusal, "denied")) return false;
+    if (this.#token !== null && hasErrorName(refusal, "denied")) return false;
     return this.#logInAfterDenial(authenticate);
   }
 
@@ -84,7 +84,7 @@ export class Login {
       this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS };
       return hasAccount;
     } catch (refusal) {
-      if (isFinal(refusal)) this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
+      if (isPermanentError(refusal)) this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
       throw refusal;
     }
   }
@@ -97,7 +97,7 @@ export class Login {
         this.#isAuthOff = this.#token === null;
         return true;
       } catch (error) {
-        if (at === accounts.length - 1 || !isFinal(error)) throw error;
+        if (at === accounts.length - 1 || !isPermanentError(error)) throw error;
       }
     }
     return false;
@@ -105,10 +105,10 @@ export class Login {
 }
 
 function nullIfAuthOff(error: unknown): null {
-  if (meaningIn(error)?.code === "failedPrecondition") return null;
+  if (classifyError(error)?.code === "failedPrecondition") return null;
   throw error;
 }
 
-function isFinal(error: unknown): boolean {
-  return meaningIn(error)?.remedy === null;
+function isPermanentError(error: unknown): boolean {
+  return classifyError(error)?.remedy === null;
 }

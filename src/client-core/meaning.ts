@@ -7,14 +7,14 @@ import type { KvErrorCode } from "./errors.ts";
 import { errorNameOf, type ErrorName } from "./error-names.ts";
 
 /** The status of a failed attempt, in a form that is the same for all transports. */
-export interface Ending {
+export interface ErrorStatus {
   /** The gRPC status code. */
   readonly status: number;
   readonly reason: Reason | null;
   readonly name: ErrorName | null;
 }
 
-export interface Meaning {
+export interface ErrorClass {
   readonly code: KvErrorCode;
   /**
    * Whether a failed write took effect. "none" and "unknown" describe this attempt alone.
@@ -26,7 +26,7 @@ export interface Meaning {
   readonly remedy: "otherMember" | "waiting" | "login" | null;
 }
 
-type Row = readonly [Meaning["code"], Meaning["effect"], Meaning["remedy"]];
+type Row = readonly [ErrorClass["code"], ErrorClass["effect"], ErrorClass["remedy"]];
 
 const BY_NAME: ReadonlyMap<ErrorName | null, Row> = new Map<ErrorName, Row>([
   ["noLeader", ["unavailable", "none", "otherMember"]],
@@ -62,13 +62,13 @@ const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
 };
 
 /** Classifies a failed attempt. `isRaftKv` changes only the `effect`, and false is the safe choice for an unknown server. */
-export function classify(ending: Ending, isRaftKv: boolean = false): Meaning {
+export function classify(ending: ErrorStatus, isRaftKv: boolean = false): ErrorClass {
   const [code, effect, remedy] =
     BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
   return { code, effect, remedy };
 }
 
-function byStatus({ status, reason }: Ending, isRaftKv: boolean): Row {
+function byStatus({ status, reason }: ErrorStatus, isRaftKv: boolean): Row {
   // Only RaftKV means "not proposed" by "context deadline exceeded". etcd and its proxy also send it for proposed
   // writes.
   if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
@@ -83,12 +83,12 @@ function byStatus({ status, reason }: Ending, isRaftKv: boolean): Row {
 }
 
 /** Returns whether the server refuses the client's certificate, or the lack of one. A login does not help then. */
-export function isCertificateRefusal(ending: Ending): boolean {
+export function isCertificateRefusal(ending: ErrorStatus): boolean {
   return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
 }
 
 /** Returns why a call got no result: the deadline passed, the connection broke, or a member reported an outage. null: any other error. */
-export function outageOf({ status, reason }: Ending): "timeout" | "connection" | "cluster" | null {
+export function outageOf({ status, reason }: ErrorStatus): "timeout" | "connection" | "cluster" | null {
   if (status === STATUS.cancelled || status === STATUS.deadlineExceeded || reason === "notProposed")
     return "timeout";
   if (status !== STATUS.unavailable) return null;
@@ -97,12 +97,12 @@ export function outageOf({ status, reason }: Ending): "timeout" | "connection" |
 
 /** Returns whether a write may have taken effect at a server of unknown kind. Only RaftKV sends a reason with its errors. */
 export function mayHaveApplied(error: ServiceError): boolean {
-  const { effect } = classify(endingOf(error), error.metadata.get(REASON_TRAILER).length > 0);
+  const { effect } = classify(errorStatusOf(error), error.metadata.get(REASON_TRAILER).length > 0);
   return effect === "unknown" || effect === "unknownEver";
 }
 
 /** Extracts the status from an error of RaftKV's gRPC client or of grpc-js. */
-export function endingOf(error: GrpcError | ServiceError): Ending {
+export function errorStatusOf(error: GrpcError | ServiceError): ErrorStatus {
   if (error instanceof GrpcError)
     return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
   const { code: status, details: message, metadata } = error;
@@ -114,32 +114,32 @@ export function endingOf(error: GrpcError | ServiceError): Ending {
  * Finds the gRPC status in an error's chain of causes. Returns null if there is none, or if an earlier attempt may have
  * taken effect.
  */
-export function endingIn(error: unknown): Ending | null {
+export function findErrorStatus(error: unknown): ErrorStatus | null {
   if (!(error instanceof Error) || ("code" in error && error.code === "unknownOutcome")) return null;
-  if (error instanceof GrpcError) return endingOf(error);
-  return "metadata" in error ? endingOf(error as ServiceError) : endingIn(error.cause);
+  if (error instanceof GrpcError) return errorStatusOf(error);
+  return "metadata" in error ? errorStatusOf(error as ServiceError) : findErrorStatus(error.cause);
 }
 
-export function meaningIn(error: unknown): Meaning | null {
-  const ending = endingIn(error);
+export function classifyError(error: unknown): ErrorClass | null {
+  const ending = findErrorStatus(error);
   return ending && classify(ending);
 }
 
-export function isNamed(error: unknown, ...names: readonly ErrorName[]): boolean {
-  const name = endingIn(error)?.name;
+export function hasErrorName(error: unknown, ...names: readonly ErrorName[]): boolean {
+  const name = findErrorStatus(error)?.name;
   return names.some((each) => each === name);
 }
 
 export function isCompacted(error: unknown): error is Error {
-  return meaningIn(error)?.code === "compacted";
+  return classifyError(error)?.code === "compacted";
 }
 
 /** Returns whether the server lacks the method, because it is etcd or an earlier release. */
-export function isUnknownCall(error: unknown): boolean {
-  return meaningIn(error)?.code === "unsupported";
+export function isUnimplemented(error: unknown): boolean {
+  return classifyError(error)?.code === "unsupported";
 }
 
 /** Returns whether the caller lacks permission. etcd reports "userNotFound" for a certificate whose name is not a user. */
 export function isDenial(error: unknown): boolean {
-  return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
+  return classifyError(error)?.code === "permissionDenied" || hasErrorName(error, "userNotFound");
 }

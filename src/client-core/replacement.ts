@@ -7,9 +7,9 @@
  */
 
 /** How long the client waits for its own cluster at the unreachable addresses, before it accepts a replacement. */
-const PATIENCE_MS = 5000;
+const REPLACEMENT_WAIT_MS = 5000;
 
-export class Replacement {
+export class ReplacementDetector {
   readonly #addresses: readonly string[];
   /** The addresses at which the client's cluster, or one that it has replaced, was ever seen. */
   readonly memberAddresses = new Set<string>();
@@ -35,6 +35,9 @@ export class Replacement {
     const sinceMs = this.#foreignSinceMs.get(address) ?? nowMs;
     this.#foreignSinceMs.set(address, sinceMs);
     if (!this.memberAddresses.has(address)) return false;
-    return nowMs - sinceMs >= PATIENCE_MS || this.#addresses.every((each) => this.#foreignSinceMs.has(each));
+    return (
+      nowMs - sinceMs >= REPLACEMENT_WAIT_MS ||
+      this.#addresses.every((each) => this.#foreignSinceMs.has(each))
+    );
   }
 }

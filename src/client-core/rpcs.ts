@@ -15,22 +15,22 @@ const ETCD_OPTIONS: CodecOptions = {
 const RAFT_OPTIONS: CodecOptions = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
 
 /** A generated message type as a request: all fields are optional, and numbers may replace bigints. */
-export type Sent<Value> = Value extends bigint
+export type RequestFields<Value> = Value extends bigint
   ? bigint | number
   : Value extends Uint8Array
     ? Uint8Array
     : Value extends readonly (infer Element)[]
-      ? readonly Sent<Element>[]
-      : { readonly [Field in keyof Value]?: Sent<Value[Field]> | undefined };
+      ? readonly RequestFields<Element>[]
+      : { readonly [Field in keyof Value]?: RequestFields<Value[Field]> | undefined };
 
 type RpcOf<Types> = Types extends { request: infer Request; response: infer Response }
-  ? Rpc<Sent<Request>, Response>
+  ? Rpc<RequestFields<Request>, Response>
   : never;
 
 let raftSchema: protobuf.Namespace | null = null;
 
 /** Returns the descriptor of a method, with the types of its messages. */
-export function rpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
+export function typedRpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
   service: Service,
   name: Name,
 ): RpcOf<Services[Service][Name]> {
@@ -57,21 +57,25 @@ export function rpcByName(service: string, name: string, options: CodecOptions):
 }
 
 export const RPCS = {
-  range: rpc("etcdserverpb.KV", "Range"),
-  put: rpc("etcdserverpb.KV", "Put"),
-  txn: rpc("etcdserverpb.KV", "Txn"),
-  watch: rpc("etcdserverpb.Watch", "Watch"),
-  grant: rpc("etcdserverpb.Lease", "LeaseGrant"),
-  revoke: rpc("etcdserverpb.Lease", "LeaseRevoke"),
+  range: typedRpc("etcdserverpb.KV", "Range"),
+  put: typedRpc("etcdserverpb.KV", "Put"),
+  txn: typedRpc("etcdserverpb.KV", "Txn"),
+  watch: typedRpc("etcdserverpb.Watch", "Watch"),
+  grant: typedRpc("etcdserverpb.Lease", "LeaseGrant"),
+  revoke: typedRpc("etcdserverpb.Lease", "LeaseRevoke"),
   /** LeaseKeepAlive is a stream, but with one request and one response it can be called like a unary method. */
-  renew: rpc("etcdserverpb.Lease", "LeaseKeepAlive"),
-  members: rpc("etcdserverpb.Cluster", "MemberList"),
-  status: rpc("etcdserverpb.Maintenance", "Status"),
-  authenticate: rpc("etcdserverpb.Auth", "Authenticate"),
-  whoAmI: rpc("raft.FrontEnd", "WhoAmI"),
-  changes: rpc("raft.History", "Changes"),
+  renew: typedRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
+  members: typedRpc("etcdserverpb.Cluster", "MemberList"),
+  status: typedRpc("etcdserverpb.Maintenance", "Status"),
+  authenticate: typedRpc("etcdserverpb.Auth", "Authenticate"),
+  whoAmI: typedRpc("raft.FrontEnd", "WhoAmI"),
+  changes: typedRpc("raft.History", "Changes"),
 } as const;
 
-export function revisionOf({ header }: { readonly header?: { readonly revision: bigint } | null }): number {
+export function responseRevision({
+  header,
+}: {
+  readonly header?: { readonly revision: bigint } | null;
+}): number {
   return Number(header?.revision ?? 0);
 }

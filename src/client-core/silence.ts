@@ -21,7 +21,7 @@ const CONTROL_BYTES_PER_CALL = 32;
 const BYTES_PER_TIMEOUT = 32 * 1024;
 const MAX_TIMEOUTS = 5;
 
-export class Silence {
+export class SilenceDetector {
   readonly #timeoutMs: number;
   /**
    * How long the peer has been silent. It is summed per check, not read from a clock, so that a pause of this process
@@ -60,7 +60,7 @@ export class Silence {
     this.#endedBytes += largeBytes;
   }
 
-  answered(): void {
+  recordAnswer(): void {
     this.#hasAnswerSinceCheck = true;
     this.#endedBytes = 0;
     this.#downloadBytes = 0;

@@ -4,10 +4,10 @@ import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 
-export type Attempt<Response> = { readonly response: Response } | { readonly error: Grpc.ServiceError };
+export type UnaryOutcome<Response> = { readonly response: Response } | { readonly error: Grpc.ServiceError };
 
 /** Starts the call, and calls `done` once, asynchronously. Returns a function that cancels the call. */
-export function callUnary<Request, Response>(
+export function startUnaryCall<Request, Response>(
   channel: Grpc.ChannelInterface,
   { path, responseDeserialize }: Rpc<Request, Response>,
   {
@@ -15,7 +15,7 @@ export function callUnary<Request, Response>(
     metadata,
     timeoutMs,
   }: { readonly message: Buffer; readonly metadata: Grpc.Metadata; readonly timeoutMs: number },
-  done: (attempt: Attempt<Response>) => void,
+  done: (attempt: UnaryOutcome<Response>) => void,
 ): () => void {
   const call = channel.createCall(path, Date.now() + Math.ceil(timeoutMs), null, null, null);
   let answer: Buffer | null = null;
@@ -37,7 +37,7 @@ function attemptOf<Response>(
   status: Grpc.StatusObject,
   answer: Buffer | null,
   decode: (bytes: Buffer) => Response,
-): Attempt<Response> {
+): UnaryOutcome<Response> {
   if (status.code !== STATUS.ok) return failed(status);
   if (answer === null)
     return failed({ ...status, code: STATUS.internal, details: "the answer has no message" });
@@ -52,6 +52,6 @@ function attemptOf<Response>(
   }
 }
 
-function failed(status: Grpc.StatusObject): Attempt<never> {
+function failed(status: Grpc.StatusObject): UnaryOutcome<never> {
   return { error: Object.assign(new Error(status.details), status) };
 }

@@ -9,11 +9,11 @@ export interface WriteId {
 }
 
 /** Numbers the writes of one client, so that the cluster applies each once. */
-export class WriteIds {
+export class WriteIdAllocator {
   readonly #secret = randomBytes(16).toString("hex");
   readonly #unanswered = new Set<number>();
   #newest = 0;
-  #pending = 1;
+  #oldestUnanswered = 1;
 
   /** Returns the id of a new write. `revision` is any revision that the store had before the write. */
   next(user: string, revision: number): WriteId {
@@ -22,14 +22,15 @@ export class WriteIds {
       secret: this.#secret,
       user: user && Buffer.from(user).toString("hex"),
       call,
-      pending: this.#pending,
+      pending: this.#oldestUnanswered,
     };
     this.#unanswered.add(call);
     return {
       header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#unanswered.delete(call);
-        while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending)) this.#pending += 1;
+        while (this.#oldestUnanswered <= this.#newest && !this.#unanswered.has(this.#oldestUnanswered))
+          this.#oldestUnanswered += 1;
       },
     };
   }

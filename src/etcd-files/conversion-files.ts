@@ -21,12 +21,12 @@ import { listServers } from "../engine/storage/server-files.ts";
 import { eraseServer } from "../engine/storage/server-storage.ts";
 import { usersPath } from "../engine/storage/users-file.ts";
 import type { EtcdDirectory } from "./data-directory.ts";
-import { ETCD_FILES, hasEtcdFiles } from "./member-directory.ts";
+import { ETCD_MEMBER_DIRECTORY, hasEtcdFiles } from "./member-directory.ts";
 import { removeFile, moveFile, renameOver } from "../engine/storage/fs/removal.ts";
 
-const MARK = "converting";
-const SET_ASIDE = `${ETCD_FILES}.before-raftkv`;
-const MARK_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
+const MARKER_FILE = "converting";
+const SET_ASIDE = `${ETCD_MEMBER_DIRECTORY}.before-raftkv`;
+const MARKER_TEXT = `RaftKV has converted this directory. This file keeps etcd from starting here with an empty store.
 To go back to etcd, use "etcdctl snapshot save" and "etcdutl snapshot restore".
 ${SET_ASIDE} has etcd's files as they were before the conversion, without any later write.
 `;
@@ -36,14 +36,14 @@ ${SET_ASIDE} has etcd's files as they were before the conversion, without any la
  * Rejects with RaftKvError.
  */
 export async function needsConversion(fs: FileSystem, directory: string): Promise<boolean> {
-  const isMarked = fs.exists(`${directory}/${MARK}`);
+  const isMarked = fs.exists(`${directory}/${MARKER_FILE}`);
   if (!(await hasEtcdFiles(fs, directory))) {
     // Sync first: the previous process may have crashed between a rename and its directory sync.
     if (isMarked) await fs.syncDirectory(directory).then(() => lockEtcdOut(fs, directory));
     return false;
   }
   if (isMarked || (await listServers(fs, directory)).length === 0) return true;
-  const how = `To go on with RaftKV, move "${ETCD_FILES}" away. To convert etcd's files, move "server_*" and "users_*" away at all members`;
+  const how = `To go on with RaftKV, move "${ETCD_MEMBER_DIRECTORY}" away. To convert etcd's files, move "server_*" and "users_*" away at all members`;
   throw new RaftKvError(
     "failedPrecondition",
     `${directory} has files of etcd and of RaftKV, and each may have writes that the other lacks. ${how}`,
@@ -68,12 +68,12 @@ export async function replaceEtcdFiles(
   for (let number = 2; names.includes(aside); number++) aside = `${SET_ASIDE}-${number}`;
   try {
     await eraseServers(fs, path);
-    await fs.writeFile(`${path}/${MARK}`, Buffer.from(MARK_TEXT));
-    await fs.syncFile(`${path}/${MARK}`);
+    await fs.writeFile(`${path}/${MARKER_FILE}`, Buffer.from(MARKER_TEXT));
+    await fs.syncFile(`${path}/${MARKER_FILE}`);
     await fs.syncDirectory(path);
     await create();
     await etcd.requireUnchanged();
-    await moveFile(fs, `${path}/${ETCD_FILES}`, `${path}/${aside}`);
+    await moveFile(fs, `${path}/${ETCD_MEMBER_DIRECTORY}`, `${path}/${aside}`);
   } catch (error) {
     await undo(fs, path).catch(() => {});
     throw error;
@@ -87,7 +87,7 @@ export async function replaceEtcdFiles(
 async function undo(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
   await eraseServers(fs, directory);
-  await removeFile(fs, `${directory}/${MARK}`, "noData");
+  await removeFile(fs, `${directory}/${MARKER_FILE}`, "noData");
   await fs.syncDirectory(directory);
 }
 
@@ -99,6 +99,6 @@ async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
 }
 
 async function lockEtcdOut(fs: FileSystem, directory: string): Promise<void> {
-  await renameOver(fs, `${directory}/${MARK}`, `${directory}/${ETCD_FILES}`, "noData");
+  await renameOver(fs, `${directory}/${MARKER_FILE}`, `${directory}/${ETCD_MEMBER_DIRECTORY}`, "noData");
   await fs.syncDirectory(directory);
 }

@@ -9,12 +9,12 @@ import { StateHash } from "../engine/kv/state/state-hash.ts";
 import { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
-import { restoredBeginning } from "../engine/storage/recovery/restored-state.ts";
-import type { Beginning } from "../engine/storage/server-storage.ts";
-import { notConverted, type EtcdDirectory } from "./data-directory.ts";
+import { restoredInitialState } from "../engine/storage/recovery/restored-state.ts";
+import type { InitialServerState } from "../engine/storage/server-storage.ts";
+import { notConvertedError, type EtcdDirectory } from "./data-directory.ts";
 import type { LongIds } from "../engine/storage/member-ids.ts";
 import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
-import type { Identity } from "../engine/storage/identity.ts";
+import type { ServerIdentity } from "../engine/storage/identity.ts";
 
 /**
  * The log position of a converted cluster. It restarts at 1, because etcd members with equal data can stop at different
@@ -33,7 +33,7 @@ export interface ConvertedMembers {
 export interface ConvertedCluster {
   /** Describes the source: its revision, state hash, etcd cluster id and member addresses. */
   readonly origin: string;
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   /** The imported state, including this member's own password hashes. */
   readonly state: KvState;
 }
@@ -42,12 +42,12 @@ export interface ConvertedCluster {
 export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): ConvertedMembers {
   const kept = [...etcd.members].filter(([id]) => !isAlone || id === etcd.memberId);
   if (kept.length > MAX_MEMBERS)
-    throw notConverted(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
+    throw notConvertedError(etcd.path, `a cluster has at most ${MAX_MEMBERS} members`);
   const sorted = kept
     .map(([etcdId, attributes]) => {
       const url = parseUrl(attributes.peerUrls[0] ?? "");
       if (url === null)
-        throw notConverted(etcd.path, `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`);
+        throw notConvertedError(etcd.path, `the peer URL of member ${etcdId} is not http(s)://HOST:PORT`);
       const isLearner = attributes.isLearner && !isAlone;
       return { etcdId, address: formatAddress(url), attributes: { ...attributes, isLearner } };
     })
@@ -55,7 +55,7 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   const shared = sorted.find(({ address }, at) => address === sorted[at + 1]?.address)?.address;
   if (shared !== undefined) {
     const how = 'etcd still starts on its files: correct that with "etcdctl member update"';
-    throw notConverted(etcd.path, `two members have the peer address ${shared}`, how);
+    throw notConvertedError(etcd.path, `two members have the peer address ${shared}`, how);
   }
   // A voter without a name has never started, so it joins as a non-voter until it has caught up. That is safe only if
   // every majority includes a named voter, because the named voters' logs then hold every write.
@@ -63,7 +63,7 @@ export function convertedMembers(etcd: EtcdDirectory, isAlone: boolean): Convert
   const needsUnnamed = 2 * voters.filter(({ attributes }) => attributes.name === "").length > voters.length;
   const isVoter = ({ name, isLearner }: MemberAttributes): boolean =>
     !isLearner && (name !== "" || needsUnnamed);
-  if (voters.length === 0) throw notConverted(etcd.path, "its cluster has no voter");
+  if (voters.length === 0) throw notConvertedError(etcd.path, "its cluster has no voter");
   return {
     serverId: sorted.findIndex(({ etcdId }) => etcdId === etcd.memberId),
     members: sorted.map(({ address, attributes }, id) => ({ id, address, voter: isVoter(attributes) })),
@@ -96,8 +96,11 @@ export function convertedCluster(
 }
 
 /** Returns the initial hard state and snapshot. `auth` holds the users and roles that all members start with. */
-export function convertedBeginning({ identity, state }: ConvertedCluster, auth: AuthState): Beginning {
-  const { hardState, snapshot } = restoredBeginning(
+export function convertedInitialState(
+  { identity, state }: ConvertedCluster,
+  auth: AuthState,
+): InitialServerState {
+  const { hardState, snapshot } = restoredInitialState(
     { info: { position: FIRST_POSITION }, state: { ...state, auth } },
     identity,
   );

@@ -13,28 +13,32 @@ import { RaftKvError } from "../base/errors.ts";
 import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
 import { LIMITS_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
-import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
+import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
 import { corruptAlarmsIn, unsettledChanges } from "./fence.ts";
 import { importMembers, wasStored } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
 import { compactedRevisionIn, numberIn, type EtcdId } from "./items.ts";
-import { ETCD_FILES } from "./member-directory.ts";
+import { ETCD_MEMBER_DIRECTORY } from "./member-directory.ts";
 import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
 import { withRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
-import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
+import { logFilesIn, readEtcdWal, type EtcdLog } from "./wal.ts";
 
 const SNAPSHOT_PROCEDURE =
   'stop its clients, run "etcdctl snapshot save FILE", and start each member of RaftKV with an empty --data-dir and --restore FILE';
-const IF_SOUND = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
-const IF_FENCED =
+const ADVICE_IF_INTACT = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
+const ADVICE_IF_FENCED =
   'etcd still starts on its files. Start it, lift its fence with "raftkv follow fence ENDPOINTS --abort", put a key, raise the fence again, and stop etcd with SIGTERM';
-const IF_DAMAGED = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
+const ADVICE_IF_CORRUPT = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
 
 /** Returns the error for a directory that is left as it is. */
-export function notConverted(directory: string, why: string, advice: string = IF_SOUND): RaftKvError {
+export function notConvertedError(
+  directory: string,
+  why: string,
+  advice: string = ADVICE_IF_INTACT,
+): RaftKvError {
   const message = `${directory} has files of etcd, which were not converted: ${why}. ${advice}`;
   return new RaftKvError("failedPrecondition", message);
 }
@@ -84,32 +88,41 @@ export async function openEtcdDirectory(
 export async function inspectEtcdDirectory(
   fs: FileSystem,
   path: string,
-  logDirectory: string = `${path}/${ETCD_FILES}/wal`,
+  logDirectory: string = `${path}/${ETCD_MEMBER_DIRECTORY}/wal`,
 ): Promise<EtcdDirectory> {
-  const databasePath = `${path}/${ETCD_FILES}/snap/db`;
+  const databasePath = `${path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
   const file = await fs.openRead(databasePath);
-  if (file === null) throw notConverted(path, `${databasePath} is missing`, IF_DAMAGED);
+  if (file === null) throw notConvertedError(path, `${databasePath} is missing`, ADVICE_IF_CORRUPT);
   const refuse = (error: unknown): never => {
     const isOfContent =
       error instanceof RaftKvError && ["corruption", "invalidArgument"].includes(error.code);
-    throw isOfContent ? notConverted(path, error.message, IF_DAMAGED) : error;
+    throw isOfContent ? notConvertedError(path, error.message, ADVICE_IF_CORRUPT) : error;
   };
-  return orClose(file, async (): Promise<EtcdDirectory> => {
+  return closeOnError(file, async (): Promise<EtcdDirectory> => {
     const bolt = new BoltReader(databasePath, file);
     const logFiles = await logFilesIn(fs, logDirectory);
     if (logFiles.length === 0)
-      throw notConverted(path, `${logDirectory} has no log; if it is elsewhere, give --wal-dir`, IF_DAMAGED);
+      throw notConvertedError(
+        path,
+        `${logDirectory} has no log; if it is elsewhere, give --wal-dir`,
+        ADVICE_IF_CORRUPT,
+      );
     const appliedIndex = numberIn(bolt, BUCKETS.meta, META_KEYS.index);
-    const log = await readLog(fs, logFiles, appliedIndex);
+    const log = await readEtcdWal(fs, logFiles, appliedIndex);
     // From 3.6 on, etcd itself takes names and URLs from its database.
     const needsSnapshotFile = bolt.get(BUCKETS.meta, META_KEYS.storageVersion) === null;
-    const snapshot = await readRaftSnapshot(fs, `${path}/${ETCD_FILES}/snap`, log, needsSnapshotFile);
+    const snapshot = await readRaftSnapshot(
+      fs,
+      `${path}/${ETCD_MEMBER_DIRECTORY}/snap`,
+      log,
+      needsSnapshotFile,
+    );
     const members = importMembers(bolt, log, snapshot);
     if (!members.has(log.memberId))
-      throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
+      throw notConvertedError(path, `member ${log.memberId} is not in its cluster`, ADVICE_IF_CORRUPT);
     const fences = corruptAlarmsIn(bolt);
-    if (!fences.every((id) => isInvented(id, bolt, log, snapshot)))
-      throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
+    if (!fences.every((id) => isFenceMemberId(id, bolt, log, snapshot)))
+      throw notConvertedError(path, "its cluster has the alarm CORRUPT", ADVICE_IF_CORRUPT);
     const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
     return {
       path,
@@ -125,13 +138,13 @@ export async function inspectEtcdDirectory(
         try {
           const later = unsettledChanges(log.changes, appliedIndex, fences);
           const lacking =
-            snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, later, log.commitIndex);
+            snapshot.index > appliedIndex ? snapshot.index : findUnappliedIndex(bolt, later, log.commitIndex);
           if (lacking === null) return;
           const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
-          if (fences.length > 0) throw notConverted(path, why, IF_FENCED);
+          if (fences.length > 0) throw notConvertedError(path, why, ADVICE_IF_FENCED);
           const hint =
             ". etcd 3.4 does not record a write that changed nothing, so put a key before you stop it";
-          throw notConverted(path, recordsEveryEntry ? why : why + hint);
+          throw notConvertedError(path, recordsEveryEntry ? why : why + hint);
         } catch (error) {
           refuse(error);
         }
@@ -156,7 +169,8 @@ export async function inspectEtcdDirectory(
       },
       async requireUnchanged() {
         const isSame = !bolt.hasChanged() && (await logFilesIn(fs, logDirectory)).at(-1) === log.end.path;
-        if (!isSame || (await hasGrown(fs, log))) throw notConverted(path, "etcd is still writing to them");
+        if (!isSame || (await hasGrown(fs, log)))
+          throw notConvertedError(path, "etcd is still writing to them");
       },
       // The file was only read, so a failure to close it loses nothing.
       [Symbol.asyncDispose]: () => file.close().catch(() => {}),
@@ -168,7 +182,7 @@ export async function inspectEtcdDirectory(
  * Returns the index of an entry whose effect the database lacks; null if there is none. etcd 3.4 notes its index only with
  * changes of keys and users, so the database can have the effect of later entries.
  */
-function firstLacking(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
+function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
   /** Leases already seen in this backward scan. Their earlier grants are ignored, but not earlier revokes, which delete keys. */
   const decided = new Set<bigint>();
@@ -190,7 +204,7 @@ function firstLacking(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: 
 }
 
 /** Returns whether `id` never belonged to a member, which marks a fence. A real CORRUPT alarm names a member, or 0. */
-function isInvented(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
+function isFenceMemberId(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
   const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
   const known = ["0", ...snapshot.configuration.keys(), ...snapshot.removed, ...logged];
   return !known.includes(id) && !wasStored(bolt, id);

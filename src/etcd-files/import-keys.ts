@@ -11,7 +11,7 @@ import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
 import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
 import { RECORD_HEAD_BYTES, writeRecordHead, type RecordHead } from "../engine/kv/store/value-segment.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
-import { compactedRevisionIn, decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
+import { compactedRevisionIn, decodeItem, decodeRevision, type RevisionKey } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
 /** Values at most this far apart in the file are fetched with one read. */
@@ -56,34 +56,35 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   if (segment.size > 0) segment.loadInto(store, last);
   progress.indexed(segment.size);
   store.restoreRevisions(Math.max(last, compacted), compacted);
-  while (store.reclaimer.tidy(false) !== null) progress.indexed(0);
+  while (store.reclaimer.reclaimStep(false) !== null) progress.indexed(0);
 }
 
 /** Yields all key versions in revision order, each with its bbolt item. Throws RaftKvError on corruption. */
 export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, BoltItem], void, void> {
   const compacted = compactedRevisionIn(bolt);
-  let last: ChangePlace = { revision: 1, number: -1, isDeletion: false };
+  let last: RevisionKey = { revision: 1, number: -1, isDeletion: false };
   for (const item of bolt.items(BUCKETS.key)) {
     const place = decodeRevision(bolt, item.key, item.offset);
     if (place.revision > Math.max(1, compacted) && !follows(place, last, compacted))
-      throw bolt.damaged(item.offset, `changes before revision ${place.revision} are missing`);
+      throw bolt.corruptionError(item.offset, `changes before revision ${place.revision} are missing`);
     last = place;
     // "etcdutl snapshot restore --bump-revision" leaves a revision without a key.
     if (item.value.length === 0 && place.revision <= compacted) continue;
     const version = decodeItem(bolt, item, (cursor) => decodeKeyValue(cursor, place));
-    if (version === null) throw bolt.damaged(item.offset, `this is not a key of revision ${place.revision}`);
+    if (version === null)
+      throw bolt.corruptionError(item.offset, `this is not a key of revision ${place.revision}`);
     yield [version, item];
   }
 }
 
 /** Returns whether a change directly follows `last`. Gaps are allowed only up to the compacted revision. */
-function follows({ revision, number }: ChangePlace, last: ChangePlace, compacted: Revision): boolean {
+function follows({ revision, number }: RevisionKey, last: RevisionKey, compacted: Revision): boolean {
   if (revision === last.revision) return number === last.number + 1;
   return number === 0 && revision === Math.max(last.revision, compacted) + 1;
 }
 
 /** Decodes an mvccpb.KeyValue. Returns null if it contradicts the revision under which it is stored. */
-function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: ChangePlace): KeyValue | null {
+function decodeKeyValue(cursor: MessageCursor, { revision, isDeletion }: RevisionKey): KeyValue | null {
   let [keyAt, keyEnd, valueAt, valueEnd] = [0, 0, 0, 0];
   let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -158,7 +159,7 @@ class ImportedSegment implements SpoolFile {
     store.restoreRevisions(revision, 0);
     const loader = new SegmentLoader(store, info, FIRST_CHANGE);
     if (loader.add(records) === null)
-      throw this.#bolt.damaged(null, `a key up to revision ${revision} is damaged`);
+      throw this.#bolt.corruptionError(null, `a key up to revision ${revision} is damaged`);
     loader.segment.keys.file = {
       readInto: (target, at, length, offset) => {
         keys.readInto(target, at, length, offset);
@@ -194,6 +195,6 @@ class ImportedSegment implements SpoolFile {
   }
 
   damaged(_offset: number): never {
-    throw this.#bolt.damaged(null, "the file has changed while it was read");
+    throw this.#bolt.corruptionError(null, "the file has changed while it was read");
   }
 }

@@ -8,7 +8,7 @@
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
 import type { EtcdId } from "./items.ts";
-import type { MemberChange } from "./logged-change.ts";
+import type { LoggedMemberChange } from "./logged-change.ts";
 import { parseMember } from "./member-json.ts";
 import type { RaftSnapshot } from "./raft-snapshot.ts";
 import { BUCKETS } from "./schema.ts";
@@ -43,7 +43,7 @@ export function importMembers(
     }
   }
   const lacking = [...members].find(([, { peerUrls }]) => peerUrls.length === 0);
-  if (lacking !== undefined) throw bolt.damaged(null, `member ${lacking[0]} is missing or damaged`);
+  if (lacking !== undefined) throw bolt.corruptionError(null, `member ${lacking[0]} is missing or damaged`);
   return members;
 }
 
@@ -74,14 +74,17 @@ function memberInSnapshot(
  */
 function wasAdded(
   bolt: BoltReader,
-  change: MemberChange,
+  change: LoggedMemberChange,
   members: ReadonlyMap<EtcdId, MemberAttributes>,
 ): boolean {
   const mayExceedLimit = change.how === "addLearner" && members.values().some(({ isLearner }) => isLearner);
   return wasStored(bolt, change.id) || (hasFreeUrls(change, members) && !mayExceedLimit);
 }
 
-function hasFreeUrls({ id, member }: MemberChange, members: ReadonlyMap<EtcdId, MemberAttributes>): boolean {
+function hasFreeUrls(
+  { id, member }: LoggedMemberChange,
+  members: ReadonlyMap<EtcdId, MemberAttributes>,
+): boolean {
   return [...members].every(
     ([otherId, other]) => otherId === id || !other.peerUrls.some((url) => member.peerUrls.includes(url)),
   );

@@ -14,8 +14,8 @@ import { AUTH_KEYS, BUCKETS } from "./schema.ts";
 
 /** Reads the users and roles. Throws RaftKvError if the database is corrupt or unreadable. */
 export function importUsers(bolt: BoltReader): AuthState {
-  const roles = new Map(named(bolt, BUCKETS.roles, decodeRole));
-  const found = named(bolt, BUCKETS.users, decodeUser);
+  const roles = new Map(decodeNamedItems(bolt, BUCKETS.roles, decodeRole));
+  const found = decodeNamedItems(bolt, BUCKETS.users, decodeUser);
   const isEnabled = isAuthEnabledIn(bolt);
   const initial = new AuthState();
   const counted = numberIn(bolt, BUCKETS.auth, AUTH_KEYS.revision);
@@ -31,7 +31,7 @@ export function importUsers(bolt: BoltReader): AuthState {
   const loader = new AuthLoader();
   const sections = authItems(new AuthState({ revision, tokenKey, users, roles }));
   const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
-  if (auth === null) throw bolt.damaged(null, "the users and roles do not fit together");
+  if (auth === null) throw bolt.corruptionError(null, "the users and roles do not fit together");
   return auth;
 }
 
@@ -44,7 +44,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
     const name = key.toString("latin1");
     const isFlag = name === AUTH_KEYS.isEnabled;
     if (!known.includes(name) || (isFlag && (value.length !== 1 || value.readUInt8() > 1)))
-      throw bolt.damaged(offset, "it is not clear whether authentication is enabled");
+      throw bolt.corruptionError(offset, "it is not clear whether authentication is enabled");
     isEnabled ||= isFlag && value.readUInt8() === 1;
   }
   return isEnabled;
@@ -58,7 +58,7 @@ function tokenKeyOf(users: ReadonlyMap<ByteString, User>): string {
 }
 
 /** Decodes a bucket of messages whose first field repeats their key. `decode` returns null for damage. */
-function named<T>(
+function decodeNamedItems<T>(
   bolt: BoltReader,
   bucket: string,
   decode: (cursor: MessageCursor) => readonly [name: ByteString, content: T] | null,
@@ -66,7 +66,7 @@ function named<T>(
   return Array.from(bolt.items(bucket), (item) => {
     const decoded = decodeItem(bolt, item, decode);
     if (decoded?.[0] === item.key.toString("latin1")) return decoded;
-    throw bolt.damaged(item.offset, `this item of ${bucket} is damaged`);
+    throw bolt.corruptionError(item.offset, `this item of ${bucket} is damaged`);
   });
 }
 

@@ -10,8 +10,8 @@ import { RETRY_WINDOW_CAPACITY } from "../engine/kv/log-rules.ts";
 import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
 import { isCount } from "../engine/kv/state/sections.ts";
 import { RevisionStore } from "../engine/kv/store/revision-store.ts";
-import { unusable } from "../engine/storage/refusal.ts";
-import { PIECE_BYTES } from "../engine/storage/values/segment-reading.ts";
+import { unusableFileError } from "../engine/storage/refusal.ts";
+import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
@@ -40,14 +40,14 @@ export async function checkSnapshotHash(bolt: BoltReader, progress: ImportProgre
   const { file } = bolt;
   const rest = file.size % BLOCK_BYTES;
   if (rest === 0) return;
-  if (rest !== SNAPSHOT_HASH_BYTES) throw bolt.damaged(file.size, "the file is cut short");
+  if (rest !== SNAPSHOT_HASH_BYTES) throw bolt.corruptionError(file.size, "the file is cut short");
   const [hash, end] = [createHash("sha256"), file.size - rest];
-  for (let at = 0; at < end; at += PIECE_BYTES) {
-    hash.update(await file.read(at, Math.min(PIECE_BYTES, end - at)));
+  for (let at = 0; at < end; at += SEGMENT_CHUNK_BYTES) {
+    hash.update(await file.read(at, Math.min(SEGMENT_CHUNK_BYTES, end - at)));
     progress("checking", at, end);
   }
   if (!hash.digest().equals(await file.read(end, rest)))
-    throw bolt.damaged(null, "the snapshot does not match its SHA-256");
+    throw bolt.corruptionError(null, "the snapshot does not match its SHA-256");
 }
 
 /** Imports an etcd database. The file must stay open, because the store reads its values from it. Throws RaftKvError. */
@@ -100,7 +100,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
 export function checkSchema(bolt: BoltReader): void {
   const lacking = NEEDED_BUCKETS.find((bucket) => !bolt.has(bucket));
   if (lacking !== undefined)
-    throw bolt.damaged(
+    throw bolt.corruptionError(
       null,
       `this is not a database of etcd, or it is damaged: it has no bucket "${lacking}"`,
     );
@@ -108,7 +108,7 @@ export function checkSchema(bolt: BoltReader): void {
   const minor = /^3\.(\d+)\./.exec(version)?.[1];
   if (minor === undefined || Number(minor) > NEWEST_MINOR) {
     const found = JSON.stringify(version.slice(0, 20));
-    throw unusable(
+    throw unusableFileError(
       bolt.path,
       `etcd ${found} wrote it; this raftkv reads the files of 3.4 to 3.${NEWEST_MINOR}`,
     );
@@ -120,7 +120,7 @@ export function* leasesIn(bolt: BoltReader): Generator<EtcdLease, void, void> {
   for (const item of bolt.items(BUCKETS.lease)) {
     const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
-    if (!fits || !isCount(ttlSeconds)) throw bolt.damaged(item.offset, "this lease is damaged");
+    if (!fits || !isCount(ttlSeconds)) throw bolt.corruptionError(item.offset, "this lease is damaged");
     yield { id, ttlSeconds, remainingSeconds };
   }
 }

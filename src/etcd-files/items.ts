@@ -5,7 +5,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import { BUCKETS, META_KEYS, REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
-export interface ChangePlace {
+export interface RevisionKey {
   readonly revision: Revision;
   /** etcd's sub-revision: the position of the change within its transaction, from 0. */
   readonly number: number;
@@ -18,7 +18,7 @@ export function decodeItem<T>(bolt: BoltReader, item: BoltItem, decode: (cursor:
     return decode(new MessageCursor(item.value));
   } catch (error) {
     const isMalformed = error instanceof RaftKvError && error.code === "invalidArgument";
-    throw isMalformed ? bolt.damaged(item.offset, error.message) : error;
+    throw isMalformed ? bolt.corruptionError(item.offset, error.message) : error;
   }
 }
 
@@ -27,7 +27,7 @@ export function numberIn(bolt: BoltReader, bucket: string, key: string): number 
   const item = bolt.get(bucket, key);
   if (item === null) return 0;
   const number = item.value.length === 8 ? countAt(item.value, 0) : null;
-  if (number === null) throw bolt.damaged(item.offset, `${key} is not a number below 2^53`);
+  if (number === null) throw bolt.corruptionError(item.offset, `${key} is not a number below 2^53`);
   return number;
 }
 
@@ -42,12 +42,13 @@ export function compactedRevisionIn(bolt: BoltReader): Revision {
 }
 
 /** Decodes a revision in etcd's format. `offset` is its position in the file, for error messages. */
-export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): ChangePlace {
+export function decodeRevision(bolt: BoltReader, bytes: Buffer, offset: number): RevisionKey {
   const isDeletion = bytes.length === REVISION_BYTES + 1 && bytes[REVISION_BYTES] === TOMBSTONE;
   const isWellFormed = (isDeletion || bytes.length === REVISION_BYTES) && bytes[8] === REVISION_SEPARATOR;
   const revision = isWellFormed ? countAt(bytes, 0) : null;
   const number = isWellFormed ? countAt(bytes, 9) : null;
-  if (revision === null || number === null) throw bolt.damaged(offset, "this is not a revision below 2^53");
+  if (revision === null || number === null)
+    throw bolt.corruptionError(offset, "this is not a revision below 2^53");
   return { revision, number, isDeletion };
 }
 

@@ -6,14 +6,14 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { keyValueBytes, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
-import type { Entry } from "./bbolt/tree-layout.ts";
+import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
 const PREFETCHED = 32;
 
 const writer = new MessageWriter(0);
 
-export interface KeyEntry extends Entry {
+export interface KeyEntry extends BoltEntry {
   readonly revision: Revision;
   /** The version's id in the store, or null for a tombstone. */
   readonly id: VersionId | null;
@@ -24,7 +24,7 @@ export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<Ke
   const view = store.newView();
   let [revision, sub] = [0, 0];
   const nextEntry = (id: VersionId): KeyEntry => {
-    const version = view.show(id);
+    const version = view.moveTo(id);
     sub = version.modRevision === revision ? sub + 1 : 0;
     revision = version.modRevision;
     return version.version === 0
@@ -72,7 +72,7 @@ class PutEntry implements KeyEntry {
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
-    const version = this.#view.show(this.id);
+    const version = this.#view.moveTo(this.id);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
     writer.moveTo(target, at + this.valueBytes);
     writeKeyValue(writer, version, "all", false);

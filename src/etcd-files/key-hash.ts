@@ -3,11 +3,11 @@ import { crc32c, crc32cInPlace } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
-import { awaitable } from "../engine/kv/damaged-values.ts";
-import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
+import { repairableOrThrow } from "../engine/kv/damaged-values.ts";
+import { FULL_KEY_RANGE } from "../engine/kv/store/revision-store.ts";
 import type { StoreReader, VersionId } from "../engine/kv/store/store-reader.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
-import type { Entry } from "./bbolt/tree-layout.ts";
+import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
@@ -26,7 +26,7 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
     // The first step can run while a compaction is being applied, so it only pins the store.
     yield;
     const { compactedRevision } = frozen;
-    const hasKeys = compactedRevision > 0 && (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
+    const hasKeys = compactedRevision > 0 && (yield* store.countAt(FULL_KEY_RANGE, revision, pace)) > 0;
     const isReplaced = yield* replacedUpTo(store, frozen, hasKeys ? revision : 0, pace);
     const entries = keyEntries(frozen, yield* frozen.baseVersions(pace));
     const hash = new EntryHash();
@@ -38,7 +38,7 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
           hash.add(entry);
           isAdded = true;
         } catch (error) {
-          yield awaitable(error);
+          yield repairableOrThrow(error);
         }
       }
       if (pace.spend((1 + entry.valueBytes / BYTES_PER_KEY) / 8)) yield;
@@ -56,7 +56,7 @@ class EntryHash {
   #used = 0;
 
   /** Adds an entry to the hash. If this throws DamagedValue, the hash is unchanged. */
-  add(entry: Entry): void {
+  add(entry: BoltEntry): void {
     const length = entry.keyBytes + entry.valueBytes;
     if (this.#used + length > this.#bytes.length) {
       this.sum();

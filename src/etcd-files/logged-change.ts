@@ -8,7 +8,7 @@ import { isPromotion, parseMember } from "./member-json.ts";
 /** In the order of raftpb.ConfChangeType. */
 const MEMBER_CHANGES = ["add", "remove", "update", "addLearner"] as const;
 
-export interface MemberChange {
+export interface LoggedMemberChange {
   readonly kind: "member";
   readonly how: (typeof MEMBER_CHANGES)[number] | "promote";
   readonly id: EtcdId;
@@ -26,7 +26,7 @@ export type LoggedChange =
   | { readonly kind: "compaction"; readonly revision: Revision }
   | { readonly kind: "enableAuth" }
   | { readonly kind: "alarm"; readonly type: number; readonly id: EtcdId; readonly isRaised: boolean }
-  | MemberChange
+  | LoggedMemberChange
   /** A member publishes its name and client URLs, which it does at each start. */
   | ({ readonly kind: "published"; readonly id: EtcdId } & Pick<MemberAttributes, "name" | "clientUrls">)
   /** A write to a key of etcd's v2 API. */
@@ -36,7 +36,7 @@ export type LoggedChange =
  * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, checkpoints of leases,
  * logins, and the version of the cluster.
  */
-const SAFE_TO_RETRY: ReadonlySet<number> = new Set([
+const IGNORED_REQUEST_FIELDS: ReadonlySet<number> = new Set([
   1, 100, 3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
 ]);
 const REQUEST = {
@@ -55,7 +55,7 @@ const ALARM_ACTION = { list: 0, raise: 1 } as const;
 const ENTRY = { normal: 0, configuration: 1 } as const;
 
 /** Classifies a WAL entry. Returns null if it changes nothing, and throws if it is malformed. */
-export function changeOf(entry: Buffer): LoggedChange | null {
+export function loggedChangeOf(entry: Buffer): LoggedChange | null {
   const type = numberAt(entry, 1);
   const data = fieldOf(entry, bytesTag(4))?.view() ?? Buffer.alloc(0);
   if (type === ENTRY.normal) return requestedChange(data);
@@ -74,7 +74,7 @@ function requestedChange(data: Buffer): LoggedChange | null {
   const cursor = new MessageCursor(data);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const field = Math.floor(tag / 8);
-    if (SAFE_TO_RETRY.has(field)) {
+    if (IGNORED_REQUEST_FIELDS.has(field)) {
       cursor.skip(tag & 7);
       continue;
     }
@@ -103,7 +103,7 @@ function requestedChange(data: Buffer): LoggedChange | null {
       case REQUEST.enableAuth:
         return { kind: "enableAuth" };
       case REQUEST.publish:
-        return publication(request);
+        return decodePublishRequest(request);
       default:
         return { kind: "write" };
     }
@@ -118,7 +118,7 @@ function alarmChange(request: Buffer): LoggedChange | null {
   return { kind: "alarm", type: numberAt(request, 3), id: idOf(request, 2), isRaised };
 }
 
-function publication(request: Buffer): LoggedChange {
+function decodePublishRequest(request: Buffer): LoggedChange {
   const cursor = new MessageCursor(fieldOf(request, bytesTag(2))?.view() ?? Buffer.alloc(0));
   const clientUrls: string[] = [];
   let name = "";

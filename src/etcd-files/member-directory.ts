@@ -20,26 +20,26 @@
  */
 import { dirname } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../engine/storage/fs/durable-files.ts";
-import type { FileSystem, Lock } from "../engine/storage/fs/file-system.ts";
-import { unusable } from "../engine/storage/refusal.ts";
+import type { FileSystem, FileLock } from "../engine/storage/fs/file-system.ts";
+import { unusableFileError } from "../engine/storage/refusal.ts";
 import { serverFiles, listServers } from "../engine/storage/server-files.ts";
 import { takeLock } from "../engine/storage/server-storage.ts";
 import { readIdentities } from "../engine/storage/state-file.ts";
 import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
 
-export const ETCD_FILES = "member";
+export const ETCD_MEMBER_DIRECTORY = "member";
 
-const STAND_IN = `${ETCD_FILES}/snap/db`;
+const PLACEHOLDER_PATH = `${ETCD_MEMBER_DIRECTORY}/snap/db`;
 const ID_FILE = "raftkv-id";
 const SET_ASIDE = "raftkv-set-aside-";
 const OWN_FILES = /^(?:server_[0-9]+(?:\.json|\.json\.tmp|\.forced)?|users_[0-9]+\.jsonl|secret)$/;
 
-const STAND_IN_TEXT = `This is no database and no backup. RaftKV has its data beside "${ETCD_FILES}", and this file keeps etcd from
+const PLACEHOLDER_TEXT = `This is no database and no backup. RaftKV has its data beside "${ETCD_MEMBER_DIRECTORY}", and this file keeps etcd from
 starting here with an empty store. For a backup, or to go back to etcd, use "etcdctl snapshot save".
-If "${ETCD_FILES}" is deleted or replaced, the next start sets the data aside.
+If "${ETCD_MEMBER_DIRECTORY}" is deleted or replaced, the next start sets the data aside.
 id: `;
 /** The size limit of a placeholder. Every real etcd database is larger. */
-const MAX_STAND_IN_BYTES = 1024;
+const MAX_PLACEHOLDER_BYTES = 1024;
 
 /** The directories that data files were moved to and restored from. Each is null if there was no such move. */
 export interface Moves {
@@ -51,7 +51,7 @@ export interface Moves {
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
   if (!(await hasMemberDirectory(fs, directory)) || (await placeholderId(fs, directory))) return false;
   const [snap, wal] = await Promise.all(
-    ["snap", "wal"].map((name) => fs.listDirectory(`${directory}/${ETCD_FILES}/${name}`)),
+    ["snap", "wal"].map((name) => fs.listDirectory(`${directory}/${ETCD_MEMBER_DIRECTORY}/${name}`)),
   );
   return [...(snap ?? []), ...(wal ?? [])].some((name) => name !== "db.tmp");
 }
@@ -69,18 +69,18 @@ export async function planPlaceholderDb(fs: FileSystem, directory: string): Prom
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
-  if (!names.includes(ID_FILE) && !names.includes(ETCD_FILES)) return;
+  if (!names.includes(ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
-  const [own, shown] = [await ownId(fs, directory), await placeholderId(fs, directory)];
+  const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
   // These files already had a placeholder. If it is gone now, the next start handles that.
   if (own !== null) return;
-  if (!shown) {
+  if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))
-      await removeFile(fs, `${directory}/${ETCD_FILES}`, "noData");
-    await makeDirectoryDurably(fs, dirname(`${directory}/${STAND_IN}`));
-    await replaceFile(fs, `${directory}/${STAND_IN}`, Buffer.from(`${STAND_IN_TEXT}${newId}\n`));
+      await removeFile(fs, `${directory}/${ETCD_MEMBER_DIRECTORY}`, "noData");
+    await makeDirectoryDurably(fs, dirname(`${directory}/${PLACEHOLDER_PATH}`));
+    await replaceFile(fs, `${directory}/${PLACEHOLDER_PATH}`, Buffer.from(`${PLACEHOLDER_TEXT}${newId}\n`));
   }
-  await replaceFile(fs, `${directory}/${ID_FILE}`, Buffer.from(`${shown || newId}\n`));
+  await replaceFile(fs, `${directory}/${ID_FILE}`, Buffer.from(`${idInPlaceholder || newId}\n`));
 }
 
 /**
@@ -94,30 +94,35 @@ export async function followPlaceholderDb(
   newId: string,
   needsData = false,
 ): Promise<Moves> {
-  const [own, shown] = [await ownId(fs, directory), await placeholderId(fs, directory)];
-  const former = `${directory}/${SET_ASIDE}${shown}`;
-  const formerNames = shown ? await fs.listDirectory(former) : null;
+  const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
+  const former = `${directory}/${SET_ASIDE}${idInPlaceholder}`;
+  const formerNames = idInPlaceholder ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
-    if (own !== shown) await refuseOlderCopy(fs, directory, former);
-    const setAside = own === shown ? null : await setFilesAside(fs, directory, own ?? newId);
+    if (own !== idInPlaceholder) await refuseOlderCopy(fs, directory, former);
+    const setAside = own === idInPlaceholder ? null : await setFilesAside(fs, directory, own ?? newId);
     const idFirst = formerNames.toSorted((a, b) => Number(b === ID_FILE) - Number(a === ID_FILE));
     await move(fs, idFirst, former, directory);
     await fs.removeDirectory(former);
     await fs.syncDirectory(directory);
     return { setAside, broughtBack: former };
   }
-  if (shown === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
-    const how = `To go on with the data that is here, delete "${ETCD_FILES}" and "${ID_FILE}"`;
-    throw unusable(`${directory}/${STAND_IN}`, `it is missing, so the data would be set aside. ${how}`);
+  if (idInPlaceholder === null && own !== null && needsData && !(await hasEtcdFiles(fs, directory))) {
+    const how = `To go on with the data that is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+    throw unusableFileError(
+      `${directory}/${PLACEHOLDER_PATH}`,
+      `it is missing, so the data would be set aside. ${how}`,
+    );
   }
-  if (shown === null)
+  if (idInPlaceholder === null)
     return { setAside: own === null ? null : await setFilesAside(fs, directory, own), broughtBack: null };
   const isOfOtherFiles =
-    own === null ? shown !== "" && (await listServers(fs, directory)).length === 0 : own !== shown;
+    own === null
+      ? idInPlaceholder !== "" && (await listServers(fs, directory)).length === 0
+      : own !== idInPlaceholder;
   if (!isOfOtherFiles) return { setAside: null, broughtBack: null };
   const why = "it is damaged, or stands for files of RaftKV that are not here, and has no data itself";
-  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_FILES}" and "${ID_FILE}"`;
-  throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
+  const how = `Copy the whole data directory, or use a snapshot. To go on with what is here, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+  throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
 /** Refuses to move back older files of the same member, which lack the writes and votes that it has acknowledged since. */
@@ -129,8 +134,8 @@ async function refuseOlderCopy(fs: FileSystem, directory: string, former: string
   if (!isSame) return;
   const why =
     "it stands for older files of the member that has run here since, and writes could be lost with them";
-  const how = `To go on with the present files, delete "${ETCD_FILES}" and "${ID_FILE}"`;
-  throw unusable(`${directory}/${STAND_IN}`, `${why}. ${how}`);
+  const how = `To go on with the present files, delete "${ETCD_MEMBER_DIRECTORY}" and "${ID_FILE}"`;
+  throw unusableFileError(`${directory}/${PLACEHOLDER_PATH}`, `${why}. ${how}`);
 }
 
 /** Moves the data files into a set-aside directory, and resolves to its path, or to null if there are no files. */
@@ -142,7 +147,7 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
   ];
   if (names.length === 0) return null;
   const aside = `${directory}/${SET_ASIDE}${id}`;
-  const locks: Lock[] = [];
+  const locks: FileLock[] = [];
   try {
     for (const serverId of await listServers(fs, directory)) {
       const files = serverFiles(directory, serverId);
@@ -166,12 +171,12 @@ async function move(fs: FileSystem, names: readonly string[], from: string, to: 
 }
 
 async function hasMemberDirectory(fs: FileSystem, directory: string): Promise<boolean> {
-  if (!((await fs.listDirectory(directory)) ?? []).includes(ETCD_FILES)) return false;
-  return (await fs.readFile(`${directory}/${ETCD_FILES}`).catch(() => null)) === null;
+  if (!((await fs.listDirectory(directory)) ?? []).includes(ETCD_MEMBER_DIRECTORY)) return false;
+  return (await fs.readFile(`${directory}/${ETCD_MEMBER_DIRECTORY}`).catch(() => null)) === null;
 }
 
 /** Resolves to the id in raftkv-id, or to null if the files never had a placeholder. */
-export async function ownId(fs: FileSystem, directory: string): Promise<string | null> {
+export async function readDataFilesId(fs: FileSystem, directory: string): Promise<string | null> {
   const bytes = await fs.readFile(`${directory}/${ID_FILE}`);
   return (
     Buffer.from(bytes ?? [])
@@ -183,10 +188,10 @@ export async function ownId(fs: FileSystem, directory: string): Promise<string |
 /** Resolves to the placeholder's id, to null if there is no placeholder, and to "" for a small file without an id. */
 async function placeholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))
-    ? await fs.openRead(`${directory}/${STAND_IN}`)
+    ? await fs.openRead(`${directory}/${PLACEHOLDER_PATH}`)
     : null;
   if (file === null) return null;
-  const bytes = await file.read(0, MAX_STAND_IN_BYTES).finally(() => file.close());
-  if (file.size > MAX_STAND_IN_BYTES) return null;
+  const bytes = await file.read(0, MAX_PLACEHOLDER_BYTES).finally(() => file.close());
+  if (file.size > MAX_PLACEHOLDER_BYTES) return null;
   return /^id: (\w+)\n/m.exec(Buffer.from(bytes).toString("latin1"))?.[1] ?? "";
 }

@@ -50,11 +50,12 @@ export async function readRaftSnapshot(
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
   const content = checkedContent(Buffer.from((await fs.readFile(path)) ?? []));
   // From 3.5 on, the log has the configuration, too.
-  const configuration = inner(inner(content, 2), 1) ?? (needsFile ? null : inner(snapshot, 3));
+  const configuration =
+    nestedMessage(nestedMessage(content, 2), 1) ?? (needsFile ? null : nestedMessage(snapshot, 3));
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
   const root = zod()
     .object({ Root: zod().unknown() })
-    .safeParse(jsonOrNull(`${inner(content, 1)}`)).data?.Root;
+    .safeParse(jsonOrNull(`${nestedMessage(content, 1)}`)).data?.Root;
   const { 0: cluster, 1: keys } = childrenOf(root);
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
@@ -69,7 +70,7 @@ export async function readRaftSnapshot(
 /** Returns null if the file is damaged. */
 function checkedContent(file: Buffer): Buffer | null {
   try {
-    const content = inner(file, 2);
+    const content = nestedMessage(file, 2);
     return content !== null && crc32c(content) === numberAt(file, 1) ? content : null;
   } catch (error) {
     if (error instanceof RaftKvError) return null;
@@ -103,6 +104,6 @@ function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
   return nodeShape().safeParse(node).data?.Children ?? {};
 }
 
-function inner(message: Buffer | null, field: number): Buffer | null {
+function nestedMessage(message: Buffer | null, field: number): Buffer | null {
   return message === null ? null : (fieldOf(message, bytesTag(field))?.view() ?? null);
 }

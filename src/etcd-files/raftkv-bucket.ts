@@ -21,9 +21,9 @@ import {
 } from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
-import { entryOf } from "./bbolt/bulk-writer.ts";
+import { boltEntryOf } from "./bbolt/bulk-writer.ts";
 import type { BoltReader } from "./bbolt/reader.ts";
-import type { Entry } from "./bbolt/tree-layout.ts";
+import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { BUCKETS, CLUSTER_KEYS } from "./schema.ts";
 
 export const RAFTKV_BUCKET = "raftkv";
@@ -38,20 +38,20 @@ export function* raftkvEntries(
   header: SnapshotHeader,
   state: StateParts,
   stampBlocks: Iterable<Buffer>,
-): Generator<Entry | null, void, void> {
+): Generator<BoltEntry | null, void, void> {
   let [count, checksum] = [0, 0];
-  const lineEntry = (line: Buffer): Entry => {
+  const lineEntry = (line: Buffer): BoltEntry => {
     checksum = crc32(line, checksum);
-    return entryOf(LINE + `${count++}`.padStart(8, "0"), line);
+    return boltEntryOf(LINE + `${count++}`.padStart(8, "0"), line);
   };
   yield lineEntry(encodeSnapshotHeader({ ...header, version: state.clusterInfo.version }));
   for (const section of sectionsWithoutStore(state)) yield* [lineEntry(encodeSection(section)), null];
   yield lineEntry(encodeEnd(count - 1, checksum));
-  yield entryOf(REVISION, Buffer.from(`${state.store.revision}`));
+  yield boltEntryOf(REVISION, Buffer.from(`${state.store.revision}`));
   if (state.store.stamps.timeMs === 0) return;
-  yield entryOf(STAMPS, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
+  yield boltEntryOf(STAMPS, Buffer.from(JSON.stringify(stampFields(state.store.stamps))));
   let number = 0;
-  for (const block of stampBlocks) yield entryOf(STAMP_BLOCK + `${number++}`.padStart(8, "0"), block);
+  for (const block of stampBlocks) yield boltEntryOf(STAMP_BLOCK + `${number++}`.padStart(8, "0"), block);
 }
 
 /** Restores the times and authors of revisions from the bucket. Throws RaftKvError if they are corrupt. */
@@ -69,7 +69,7 @@ function importStamps(bolt: BoltReader, stamps: Stamps): void {
     const isMalformed = error instanceof RaftKvError && error.code === "invalidArgument";
     if (!isMalformed && !(error instanceof SyntaxError)) throw error;
   }
-  throw bolt.damaged(null, `the times and authors in the bucket "${RAFTKV_BUCKET}" are damaged`);
+  throw bolt.corruptionError(null, `the times and authors in the bucket "${RAFTKV_BUCKET}" are damaged`);
 }
 
 /**
@@ -84,7 +84,8 @@ export async function withRaftkvBucket(
   const own = await raftkvContent(bolt);
   if (own === null) return imported;
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION)?.value.toString("latin1"));
-  if (!Number.isSafeInteger(written)) throw bolt.damaged(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
+  if (!Number.isSafeInteger(written))
+    throw bolt.corruptionError(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
   // Also check for later writes, which etcd can apply before it saves the cluster version. A revision bump by etcdutl
   // is not a write.
   const hasChanges = store.history.firstFrom(written + 1) < store.history.end;

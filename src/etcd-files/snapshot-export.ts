@@ -17,8 +17,8 @@ import { Pace, type Steps } from "../engine/kv/steps.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
-import { bboltFile, entryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
-import type { Entry } from "./bbolt/tree-layout.ts";
+import { bboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
+import type { BoltEntry } from "./bbolt/tree-layout.ts";
 import { keyEntries, writeRevision } from "./key-entries.ts";
 import { RAFTKV_BUCKET, raftkvEntries } from "./raftkv-bucket.ts";
 import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
@@ -65,34 +65,34 @@ function* bucketsOf(header: SnapshotHeader, state: StateParts): Steps<Buckets> {
   };
 }
 
-function leaseEntry({ leases, remainingSeconds }: FrozenStore, at: number): Entry {
+function leaseEntry({ leases, remainingSeconds }: FrozenStore, at: number): BoltEntry {
   const { id, ttlSeconds } = defined(leases[at], "the lease was frozen");
   const lease = encodeMessage([
     [1, id],
     [2, ttlSeconds],
     [3, remainingSeconds[at] ?? 0],
   ]);
-  return entryOf(uint64(id).toString("latin1"), lease);
+  return boltEntryOf(uint64(id).toString("latin1"), lease);
 }
 
-function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revision): readonly Entry[] {
+function metaEntries({ index, term }: SnapshotPosition, compactedRevision: Revision): readonly BoltEntry[] {
   const compacted = Buffer.alloc(REVISION_BYTES);
   writeRevision(compacted, 0, compactedRevision, 0);
   const compactions =
     compactedRevision > 0 ? [META_KEYS.finishedCompaction, META_KEYS.scheduledCompaction] : [];
   return [
     // Without this key, etcd 3.6 cannot tell the storage version.
-    entryOf(META_KEYS.configuration, Buffer.from('{"auto_leave":false}')),
-    entryOf(META_KEYS.index, uint64(index)),
-    ...compactions.map((key) => entryOf(key, compacted)),
-    entryOf(META_KEYS.term, uint64(term)),
+    boltEntryOf(META_KEYS.configuration, Buffer.from('{"auto_leave":false}')),
+    boltEntryOf(META_KEYS.index, uint64(index)),
+    ...compactions.map((key) => boltEntryOf(key, compacted)),
+    boltEntryOf(META_KEYS.term, uint64(term)),
   ];
 }
 
-function authEntries({ isEnabled, revision }: AuthState): readonly Entry[] {
+function authEntries({ isEnabled, revision }: AuthState): readonly BoltEntry[] {
   return [
-    entryOf(AUTH_KEYS.isEnabled, Buffer.of(Number(isEnabled))),
-    entryOf(AUTH_KEYS.revision, uint64(revision)),
+    boltEntryOf(AUTH_KEYS.isEnabled, Buffer.of(Number(isEnabled))),
+    boltEntryOf(AUTH_KEYS.revision, uint64(revision)),
   ];
 }
 
@@ -100,9 +100,9 @@ function authEntries({ isEnabled, revision }: AuthState): readonly Entry[] {
 function* namedEntries<T>(
   named: ReadonlyMap<ByteString, T>,
   fieldsOf: (item: T) => readonly Field[],
-): Generator<Entry, void, void> {
+): Generator<BoltEntry, void, void> {
   for (const name of [...named.keys()].toSorted()) {
-    yield entryOf(name, encodeMessage([[1, name], ...fieldsOf(named.get(name) as T)]));
+    yield boltEntryOf(name, encodeMessage([[1, name], ...fieldsOf(named.get(name) as T)]));
   }
 }
 

@@ -9,9 +9,9 @@ import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { bytesTag, integerTag } from "../base/protobuf/message-cursor.ts";
 import type { FileSystem, ReadFile } from "../engine/storage/fs/file-system.ts";
-import { PIECE_BYTES } from "../engine/storage/values/segment-reading.ts";
+import { SEGMENT_CHUNK_BYTES } from "../engine/storage/values/segment-reading.ts";
 import { fieldOf, idOf, numberAt, type EtcdId } from "./items.ts";
-import { changeOf, type LoggedChange } from "./logged-change.ts";
+import { loggedChangeOf, type LoggedChange } from "./logged-change.ts";
 
 const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
 const FRAME_BYTES = 8;
@@ -42,7 +42,7 @@ export async function logFilesIn(fs: FileSystem, directory: string): Promise<rea
  * Reads the WAL. `appliedIndex` is the database's consistent index. Rejects with RaftKvError "io", or "corruption"
  * (also for a torn write).
  */
-export async function readLog(
+export async function readEtcdWal(
   fs: FileSystem,
   paths: readonly string[],
   appliedIndex: number,
@@ -61,14 +61,14 @@ export async function readLog(
     const file = await fs.openRead(path);
     const isNext = nameParts[at]?.[0] === (nameParts[0]?.[0] ?? 0) + at;
     try {
-      if (file === null || !isNext) throw damaged(path, 0, "a file of the log is missing");
+      if (file === null || !isNext) throw corruptionError(path, 0, "a file of the log is missing");
       end = { path, offset: await reader.read(path, file, at >= firstChecked) };
     } finally {
       await file?.close();
     }
   }
   const { metadata, snapshot, commitIndex, changes, hasV2Keys } = reader;
-  if (metadata === null || snapshot === null) throw damaged(end.path, 0, "the log has no beginning");
+  if (metadata === null || snapshot === null) throw corruptionError(end.path, 0, "the log has no beginning");
   return {
     memberId: idOf(metadata, 1),
     clusterId: idOf(metadata, 2),
@@ -80,7 +80,7 @@ export async function readLog(
   };
 }
 
-function damaged(path: string, offset: number, what: string): RaftKvError {
+function corruptionError(path: string, offset: number, what: string): RaftKvError {
   return new RaftKvError("corruption", `${path}: byte ${offset}: ${what}`);
 }
 
@@ -101,22 +101,22 @@ class LogReader {
 
   /** Reads one WAL file, verifying CRCs if `checks` is set. Resolves to the offset after its last record. */
   async read(path: string, file: ReadFile, checks: boolean): Promise<number> {
-    let [piece, start]: [Buffer, number] = [Buffer.alloc(0), 0];
+    let [chunk, start]: [Buffer, number] = [Buffer.alloc(0), 0];
     const load = async (offset: number, length: number): Promise<void> => {
-      if (offset + length > file.size) throw damaged(path, offset, "this record is cut short");
-      const bytes = await file.read(offset, Math.max(PIECE_BYTES, length));
-      [piece, start] = [Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length), offset];
+      if (offset + length > file.size) throw corruptionError(path, offset, "this record is cut short");
+      const bytes = await file.read(offset, Math.max(SEGMENT_CHUNK_BYTES, length));
+      [chunk, start] = [Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length), offset];
     };
     let offset = 0;
     while (offset < file.size) {
-      if (offset + FRAME_BYTES > start + piece.length) await load(offset, FRAME_BYTES);
-      const [length, last] = [piece.readUIntLE(offset - start, 6), piece.readUInt8(offset - start + 7)];
+      if (offset + FRAME_BYTES > start + chunk.length) await load(offset, FRAME_BYTES);
+      const [length, last] = [chunk.readUIntLE(offset - start, 6), chunk.readUInt8(offset - start + 7)];
       if (length === 0) break;
       const frameBytes = FRAME_BYTES + length + (last & 7);
-      if (offset + frameBytes > start + piece.length) await load(offset, frameBytes);
+      if (offset + frameBytes > start + chunk.length) await load(offset, frameBytes);
       const at = offset - start + FRAME_BYTES;
-      if (!this.#add(piece.subarray(at, at + length), checks))
-        throw damaged(path, offset, "this record is damaged or incomplete");
+      if (!this.#add(chunk.subarray(at, at + length), checks))
+        throw corruptionError(path, offset, "this record is damaged or incomplete");
       offset += frameBytes;
     }
     return offset;
@@ -154,7 +154,7 @@ class LogReader {
     const index = numberAt(entry, 3);
     // A repeated index means that a new leader overwrote the log from there on.
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
-    const change = changeOf(entry);
+    const change = loggedChangeOf(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
     else if (change !== null && (ALWAYS_KEPT.has(change.kind) || index > this.#appliedIndex))
       this.changes.push({ ...change, index });

@@ -15,17 +15,17 @@
 import { crc32 } from "node:zlib";
 import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
-import { prefixOf, sendMessage } from "../net/grpc/message.ts";
+import { lengthPrefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, isDataLoss } from "../net/grpc/status.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
-import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
-import { revisionOf } from "../api/etcd/header.ts";
-import type { Repeat } from "../api/etcd/kv/repeated-read.ts";
+import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
+import { encodedResponseRevision } from "../api/etcd/header.ts";
+import type { ReadRewriter } from "../api/etcd/kv/repeated-read.ts";
 import type { StreamedResponse } from "./streamed-response.ts";
-import { OWN_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
+import { DEDICATED_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
 
-const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
+const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
 const MAX_UNREPEATABLE_BYTES = 64 * 1024 * 1024;
 
 /** How many times one response may be resumed from another member. */
@@ -41,17 +41,17 @@ export interface RelayedCall {
   /** Returns whether the call is read-only. Called only for large responses. */
   readonly isRead: () => boolean;
   /** Rewrites the request to resume at another member. null if the method cannot resume. */
-  readonly repeat: Repeat | null;
+  readonly repeat: ReadRewriter | null;
 }
 
 /** Answers the call. Any other error than GrpcError is a bug, and ends the process. */
 export async function relayAnswer(relayed: RelayedCall): Promise<void> {
   const { call, request, ask, isRead, repeat } = relayed;
-  const isGathered = (bytes: number): boolean =>
-    bytes <= MAX_GATHERED_BYTES || (bytes <= MAX_UNREPEATABLE_BYTES && repeat === null && isRead());
+  const isBuffered = (bytes: number): boolean =>
+    bytes <= MAX_BUFFERED_BYTES || (bytes <= MAX_UNREPEATABLE_BYTES && repeat === null && isRead());
   const takesWhole = (bytes: number): boolean =>
-    bytes <= UNCLAIMED_BYTES ||
-    (isGathered(bytes) && (!isRead() || call.memory.reserveAnswer(bytes, request.length)));
+    bytes <= SMALL_RESPONSE_BYTES ||
+    (isBuffered(bytes) && (!isRead() || call.memory.reserveAnswer(bytes, request.length)));
   try {
     for (let hasOwnConnection = false; ;) {
       const answer = await ask(request, { takesWhole, hasOwnConnection });
@@ -59,10 +59,13 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         sendMessage(call, answer);
         break;
       }
-      const isLong = !isGathered(answer.byteLength);
+      const isLong = !isBuffered(answer.byteLength);
       // A write cannot be cancelled and retried for lack of memory, so its buffered response is charged like a request.
       if (isLong)
-        call.memory.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
+        call.memory.reserveAnswer(
+          DEDICATED_WINDOW_BYTES,
+          request.length + (isRead() ? 0 : DEDICATED_WINDOW_BYTES),
+        );
       if (isLong && (hasOwnConnection || !isRead())) {
         await passThrough(relayed, answer).catch((error: unknown) => {
           if (error instanceof GrpcError && isDataLoss(error)) call.abort(error, isRead());
@@ -71,7 +74,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
         break;
       }
       answer.call.cancel();
-      await call.memory.roomForAnswer(0);
+      await call.memory.waitForResponseMemory(0);
       if (call.isOver) throw CANCELLED;
       hasOwnConnection = isLong;
     }
@@ -94,10 +97,10 @@ async function passThrough(
 ): Promise<void> {
   const header = headerOf(first);
   const sent: Progress = { bytes: 0, checksum: 0 };
-  call.send(Buffer.concat([prefixOf(first.byteLength), header]));
+  call.send(Buffer.concat([lengthPrefixOf(first.byteLength), header]));
   for (let answer = first, continuations = 0; !(await sendRest(call, answer, sent)); continuations++) {
     if (call.isOver || repeat === null || !isRead() || continuations === MAX_CONTINUATIONS) throw ANSWER_LOST;
-    const again = repeat(request, revisionOf(header));
+    const again = repeat(request, encodedResponseRevision(header));
     const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
       (error: unknown) => {
         // Hide errors such as "compacted": the frontend chose this revision, not the client.
@@ -119,9 +122,9 @@ async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progre
   const knownBytes = sent.bytes;
   const knownChecksum = sent.checksum;
   try {
-    for await (const piece of answer.pieces()) {
-      const body = piece.subarray(headerBytes);
-      headerBytes -= piece.length - body.length;
+    for await (const chunk of answer.chunks()) {
+      const body = chunk.subarray(headerBytes);
+      headerBytes -= chunk.length - body.length;
       const known = body.subarray(0, knownBytes - skipped.bytes);
       add(skipped, known);
       if (known.length === body.length) continue;

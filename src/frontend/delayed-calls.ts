@@ -1,5 +1,5 @@
 /** Tracks calls that a member's rate limit is delaying. They release their reserved memory, so that other calls can proceed. */
-import { announceDelay, CROWDED } from "../api/limits/delay-notice.ts";
+import { announceDelay, BACKLOG_FULL_HEADER } from "../api/limits/delay-notice.ts";
 import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
@@ -26,10 +26,10 @@ export class DelayedCalls {
     this.#maxBytes = maxBytes;
   }
 
-  /** Returns `metadata`, with `CROWDED` added if too many calls are delayed. */
-  marked(metadata: Metadata): Metadata {
+  /** Returns `metadata`, with `BACKLOG_FULL_HEADER` added if too many calls are delayed. */
+  withBacklogFlag(metadata: Metadata): Metadata {
     const isCrowded = this.#calls.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
-    return isCrowded ? [...metadata, [CROWDED, "1"]] : metadata;
+    return isCrowded ? [...metadata, [BACKLOG_FULL_HEADER, "1"]] : metadata;
   }
 
   add(caller: DelayedCaller, bytes: number): void {
@@ -53,7 +53,7 @@ export class DelayedCalls {
 }
 
 /** Returns whether a rate has refused a delayed call at the deadline of the frontend, while its client has a later one, or none. */
-export function waitsAgain(
+export function shouldRetryDelayed(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,
   { status }: FrontendReply,
 ): boolean {

@@ -16,27 +16,27 @@ import { streaming, type ServerStream } from "../net/grpc/server/streaming-metho
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
-import { fieldIn } from "../net/wire/etcd-codec.ts";
+import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { CLIENT_CALL } from "../net/wire/client-call.ts";
 import { ANSWER_LOST, etcdError, NOT_PROPOSED } from "../net/wire/etcd-errors.ts";
 import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import type { FrontendReply } from "../leader-proxy/frontend-reply.ts";
-import { repeatedRange, repeatedTransaction, type Repeat } from "../api/etcd/kv/repeated-read.ts";
+import { repeatedRange, repeatedTransaction, type ReadRewriter } from "../api/etcd/kv/repeated-read.ts";
 import { relayAnswer, type RelayedCall } from "./answer-relay.ts";
 import { ignoreGrpcError, LeaderStreams, type Relay } from "./leader-streams.ts";
 import { pagedRange } from "./paged-range.ts";
 import { RelayedRenewals } from "./relayed-renewals.ts";
 import { RelayedWatches } from "./relayed-watches.ts";
-import { isWrite, WHOLE, type PassedKind, type Router } from "./router.ts";
+import { isWrite, BUFFER_WHOLE_RESPONSE, type ForwardedCallKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayQueued, relayWaiting } from "./waiting-calls.ts";
-import { CALL_BYTES } from "../net/grpc/server/call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "../net/grpc/server/call-memory.ts";
 import type { Declaration } from "../net/declaration.ts";
 import type { ServedMethod } from "../api/calls/pipeline.ts";
 import { answerSizeOf } from "../api/etcd/kv/answer-size.ts";
-import { decoded } from "../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Returns whether a valid TxnRequest is read-only, including its nested transactions. */
 function onlyReads(request: MessageCursor): boolean {
@@ -58,12 +58,12 @@ function onlyReads(request: MessageCursor): boolean {
 const isSerializable = (request: MessageCursor): boolean =>
   request.find(integerTag(RANGE_REQUEST.serializable)) && request.integer() !== 0;
 
-type KindOf = (request: MessageCursor) => PassedKind;
+type KindOf = (request: MessageCursor) => ForwardedCallKind;
 
 const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : "read");
 
-const isLinearizable = fieldIn("MemberListRequest", "linearizable");
-const actionIn = fieldIn("AlarmRequest", "action");
+const isLinearizable = fieldDecoder("MemberListRequest", "linearizable");
+const actionIn = fieldDecoder("AlarmRequest", "action");
 
 /** Classifies requests to the methods declared "byRequest", whose routing depends on the request's fields. */
 const KINDS: Readonly<Record<string, KindOf>> = {
@@ -73,7 +73,7 @@ const KINDS: Readonly<Record<string, KindOf>> = {
   [RPC.Maintenance.Alarm.path]: (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
-const REPEATS: ReadonlyMap<string, Repeat> = new Map([
+const REPEATS: ReadonlyMap<string, ReadRewriter> = new Map([
   [RPC.KV.Range.path, repeatedRange],
   [RPC.KV.Txn.path, repeatedTransaction],
 ]);
@@ -84,19 +84,25 @@ export function etcdRoutes(
   queue: TurnQueue,
 ): readonly ServedMethod[] {
   const leaders = new LeaderStreams(current);
-  const pass = async (path: string, request: Buffer, call: ServerCall, kind: PassedKind): Promise<Buffer> => {
-    const reply = await router.pass(path, request, call, kind, WHOLE);
+  const pass = async (
+    path: string,
+    request: Buffer,
+    call: ServerCall,
+    kind: ForwardedCallKind,
+  ): Promise<Buffer> => {
+    const reply = await router.forward(path, request, call, kind, BUFFER_WHOLE_RESPONSE);
     if (reply.value !== undefined) return reply.value;
     throw reply.status ?? failure(reply, kind, call);
   };
-  const route = (path: string, kindOf: (request: Buffer) => PassedKind): ServedMethod => {
+  const route = (path: string, kindOf: (request: Buffer) => ForwardedCallKind): ServedMethod => {
     // Reserve memory in advance, because the member sends its response whether or not the client can receive it.
     const answerSize = answerSizeOf(defined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
-      if (path === RPC.Auth.Authenticate.path && request.length < CALL_BYTES) call.memory.releaseClaim();
+      if (path === RPC.Auth.Authenticate.path && request.length < CALL_OVERHEAD_BYTES)
+        call.memory.releaseClaim();
       const ask: RelayedCall["ask"] = async (asked, buffering) => {
-        const reply = await router.pass(path, asked, call, kind, buffering);
+        const reply = await router.forward(path, asked, call, kind, buffering);
         const answer = reply.value ?? reply.arriving;
         if (answer !== undefined) return answer;
         throw reply.status ?? failure(reply, kind, call);
@@ -121,13 +127,15 @@ export function etcdRoutes(
     }
     if (frontend !== "byRequest") return [route(path, () => frontend)];
     const kindOf = defined(KINDS[path], `nothing tells the kind of a request to ${path}`);
-    return [route(path, (request) => decoded(request, kindOf))];
+    return [route(path, (request) => decodeWithinLimits(request, kindOf))];
   };
   return [
     ...[...METHODS].flatMap(routed),
     [
       RPC.KV.RangeStream.path,
-      pagedRange((request, call) => pass(RPC.KV.Range.path, request, call, decoded(request, rangeKind))),
+      pagedRange((request, call) =>
+        pass(RPC.KV.Range.path, request, call, decodeWithinLimits(request, rangeKind)),
+      ),
     ],
     healthWatch(() => isServing(current), queue),
     [RPC.Election.Observe.path, relayWaiting(leaders, RPC.Election.Observe.path)],
@@ -165,7 +173,7 @@ async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Prom
 }
 
 /** Returns what etcd would answer to a call that no leader has served. */
-function failure({ code }: FrontendReply, kind: PassedKind, call: ServerCall): GrpcError {
+function failure({ code }: FrontendReply, kind: ForwardedCallKind, call: ServerCall): GrpcError {
   if (code === "NO_CLUSTER") return etcdError("no leader");
   if (code === "OVERLOADED") return etcdError("too many requests");
   if (!isWrite(kind)) return etcdError("request timed out");

@@ -12,7 +12,7 @@ import { listenHosts } from "../base/config/peers.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { AuthState } from "../engine/kv/auth/auth-state.ts";
-import { forClients, Guard } from "../auth/guard.ts";
+import { withoutPeerPrivileges, AuthGuard } from "../auth/guard.ts";
 import { etcdRequestBytesFor } from "../net/wire/arguments.ts";
 import { RpcServer, type CallContext } from "../api/rpc-server.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
@@ -93,8 +93,8 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   const agent = agentCommand === null ? null : new AgentProcess(agentCommand);
   const current = new CurrentCluster(authenticator, {
     onMembers: (cluster) => {
-      supervisor.follow(cluster);
-      agent?.follow(cluster);
+      supervisor.recordMembers(cluster);
+      agent?.setCluster(cluster);
     },
   });
   const supervisor = new Supervisor({
@@ -105,7 +105,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
     logger: createLogger("frontend", "supervisor"),
     onCluster: (cluster) => {
       current.set(cluster);
-      if (cluster !== null && cluster !== "changing") agent?.follow(cluster);
+      if (cluster !== null && cluster !== "changing") agent?.setCluster(cluster);
     },
     timings: options.timings ?? {},
     sharesMachine: options.sharesMachine,
@@ -151,7 +151,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Supervisi
   };
 }
 
-export interface PointedFrontendOptions extends FrontendBase {
+export interface RoutingFrontendOptions extends FrontendBase {
   /** The server addresses at which to look for the cluster. Must not be empty. */
   readonly seeds: readonly Seed[];
   readonly version: string;
@@ -162,7 +162,7 @@ export interface PointedFrontendOptions extends FrontendBase {
  * Starts a frontend that only routes. It serves at once; calls wait until the cluster is found. Rejects with RaftKvError
  * "io" if the port is in use.
  */
-export async function startPointedFrontend(options: PointedFrontendOptions): Promise<Frontend> {
+export async function startRoutingFrontend(options: RoutingFrontendOptions): Promise<Frontend> {
   const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
   const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
@@ -217,7 +217,7 @@ async function serve(
   const users = { auth: new AuthState() };
   const tokens = new Tokens(users, Date.now, config.tokenLifetimeMs);
   const authority = authorityOf(users, (token) => tokens.userOf(token));
-  const guard = new Guard({
+  const guard = new AuthGuard({
     isEncrypted,
     authenticator,
     authority: () => authority,
@@ -239,7 +239,7 @@ async function serve(
     observe: (path, call) => calls.begin(path, call),
     onRefused: connectionLog(log, "connection refused"),
     onDropped: connectionLog(log, "connection closed"),
-    guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : forClients(guard),
+    guard: config.tls.clients?.ca === config.tls.servers?.ca ? guard : withoutPeerPrivileges(guard),
   });
   const service = frontEndService({
     timeline: journalService(current, null).Timeline,

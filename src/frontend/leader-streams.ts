@@ -8,7 +8,7 @@ import type { ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_CALLS_PER_CONNECTION } from "../api/rpc-server.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
+import { WILL_RETRY_HEADER } from "../api/etcd/locks/queue.ts";
 import { isUncertain } from "../leader-proxy/attempt-outcome.ts";
 import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
@@ -17,7 +17,7 @@ import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
 /** How long an election may take before clients that require a leader are told. */
-const LEADER_MS = 5000;
+const LEADER_WAIT_MS = 5000;
 /** How long a call that any member can serve waits for a leader first. */
 const SHORT_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
@@ -59,7 +59,7 @@ export class LeaderStreams {
   readonly #current: CurrentCluster;
   readonly #connections = new Set<Connection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
-  readonly #sharing = new WeakMap<ByteStream, number>();
+  readonly #sharedStreamCounts = new WeakMap<ByteStream, number>();
 
   constructor(current: CurrentCluster) {
     this.#current = current;
@@ -69,14 +69,14 @@ export class LeaderStreams {
    * Makes the call of a client at the leader, and again at the next one whenever the call is lost, until `relay` resolves.
    * Rejects with GrpcError, but resolves if the client gives up between two leaders.
    */
-  async follow({ call, signal }: Client, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#current.connect(deadlineIn(LEADER_MS));
+  async relayToLeader({ call, signal }: Client, path: string, relay: Relay): Promise<void> {
+    const cluster = await this.#current.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
     let shortCalls = 0;
     while (!signal.aborted) {
       if (cluster.closed) throw etcdError("server stopped");
-      const leader = await cluster.waitForLeader(deadlineIn(LEADER_MS));
+      const leader = await cluster.waitForLeader(deadlineIn(LEADER_WAIT_MS));
       if (signal.aborted) return;
       const client = leader === null ? null : cluster.client(leader.id);
       if (leader === null || client === null) {
@@ -92,11 +92,11 @@ export class LeaderStreams {
   }
 
   /**
-   * Like `follow`, for a call that needs no leader. If there is none after a short wait, the member that has applied most gets the
+   * Like `relayToLeader`, for a call that needs no leader. If there is none after a short wait, the member that has applied most gets the
    * call. Rejects with GrpcError if no member has served it after a few attempts.
    */
   async askAnyMember(client: Client, path: string, relay: Relay): Promise<void> {
-    const cluster = await this.#current.connect(deadlineIn(LEADER_MS));
+    const cluster = await this.#current.connect(deadlineIn(LEADER_WAIT_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = client.call.header("hasleader") === "true";
     for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
@@ -117,14 +117,14 @@ export class LeaderStreams {
     relay: Relay,
     needsLeader = true,
   ): Promise<boolean> {
-    const isShared = (this.#sharing.get(call.connection) ?? 0) < MAX_SHARING_STREAMS;
+    const isShared = (this.#sharedStreamCounts.get(call.connection) ?? 0) < MAX_SHARING_STREAMS;
     const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#countSharing(call.connection, 1);
     connection.streams += 1;
     // "hasleader" makes a member end the call when it loses its leader, because it may be partitioned.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
-      [CALLS_AGAIN, "1"],
+      [WILL_RETRY_HEADER, "1"],
       ...this.#current.authenticator.credentialsOf(call)(member.address),
     ];
     const options = { timeoutMs: Infinity, metadata };
@@ -140,14 +140,14 @@ export class LeaderStreams {
     } finally {
       signal.removeEventListener("abort", cancel);
       cancel();
-      upstream.releaseRoom();
+      upstream.releaseMemory();
       if (isShared) this.#countSharing(call.connection, -1);
       this.#release(connection);
     }
   }
 
   #countSharing(client: ByteStream, streams: number): void {
-    this.#sharing.set(client, (this.#sharing.get(client) ?? 0) + streams);
+    this.#sharedStreamCounts.set(client, (this.#sharedStreamCounts.get(client) ?? 0) + streams);
   }
 
   #connectionTo(member: ServerClient, owner: ByteStream | null): Connection {

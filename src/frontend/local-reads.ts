@@ -6,7 +6,7 @@ import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { CallResult, SendAttempt } from "../leader-proxy/leader-call.ts";
 
 /** How long a server counts as healthy or unhealthy after its last answer. */
-const HEALTH_MS = 1000;
+const HEALTH_TTL_MS = 1000;
 /** How long to wait for one server before asking the next. */
 const ATTEMPT_MS = 500;
 /** The pause after a round in which no server responded. */
@@ -25,7 +25,7 @@ interface Health {
  * have confirmed its identity within the last second.
  */
 export class LocalReads {
-  #turn = 0;
+  #roundRobinIndex = 0;
   readonly #health = new WeakMap<ServerClient, Health>();
 
   async read(
@@ -51,8 +51,8 @@ export class LocalReads {
   /** Returns all members, starting with another one each time, and unhealthy ones last. */
   #nextServers(cluster: ClusterConnection): readonly MemberId[] {
     const ids = cluster.cluster.members.map(({ id }) => id);
-    this.#turn = (this.#turn + 1) % ids.length;
-    const rotated = [...ids.slice(this.#turn), ...ids.slice(0, this.#turn)];
+    this.#roundRobinIndex = (this.#roundRobinIndex + 1) % ids.length;
+    const rotated = [...ids.slice(this.#roundRobinIndex), ...ids.slice(0, this.#roundRobinIndex)];
     const isUnhealthy = (id: MemberId): boolean => this.#healthOf(cluster.client(id)) === false;
     return [...rotated.filter((id) => !isUnhealthy(id)), ...rotated.filter(isUnhealthy)];
   }
@@ -77,7 +77,7 @@ export class LocalReads {
   }
 
   #setHealth(client: ServerClient, isHealthy: boolean): void {
-    this.#health.set(client, { isHealthy, until: performance.now() + HEALTH_MS });
+    this.#health.set(client, { isHealthy, until: performance.now() + HEALTH_TTL_MS });
   }
 
   /** Returns whether a server was recently healthy, or null if there is no recent result. */

@@ -16,10 +16,15 @@ import { frameMessage } from "../net/grpc/message.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
-import { revisionOf } from "../api/etcd/header.ts";
-import { CHUNK_BYTES, FIRST_CHUNK_KEYS, MAX_CHUNK_KEYS, streamable } from "../api/etcd/kv/range-stream.ts";
+import { encodedResponseRevision } from "../api/etcd/header.ts";
+import {
+  RANGE_CHUNK_BYTES,
+  FIRST_CHUNK_KEYS,
+  MAX_CHUNK_KEYS,
+  requireStreamable,
+} from "../api/etcd/kv/range-stream.ts";
 import { decodeRange } from "../engine/kv/txn/transaction-codec.ts";
-import { decoded } from "../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Sends a RangeRequest. */
 type ReadRange = (request: Buffer, call: ServerCall) => Promise<Buffer>;
@@ -32,15 +37,15 @@ export function pagedRange(read: ReadRange): Method {
 }
 
 async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
-  const operation = streamable(decoded(request, decodeRange));
+  const operation = requireStreamable(decodeWithinLimits(request, decodeRange));
   if (operation.sortBy !== "key") return sendSorted(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
   for (;;) {
     // Drain before reserving memory: sending a chunk releases the call's reservation, even a pending one.
-    await stream.room();
-    await stream.call.memory.roomForAnswer(CHUNK_BYTES);
+    await stream.waitUntilDrained();
+    await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
     // These fields are appended to the request. They override it, because protobuf uses a field's last occurrence.
     const changed = encodeMessage([
       [RANGE_REQUEST.key, start],
@@ -50,13 +55,13 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
     const response = await read(Buffer.concat([request, changed]), stream.call);
     const page = pageOf(response);
     first ??= page;
-    if (revision <= 0) revision = revisionOf(response);
+    if (revision <= 0) revision = encodedResponseRevision(response);
     left -= page.keys;
     const isLast = !page.more || left === 0;
     sendChunk(stream, page.fields, isLast ? { ...first, more: page.more } : null);
     if (isLast) return;
     start = `${page.lastKey}\0`;
-    const fitting = Math.floor((page.keys * CHUNK_BYTES) / response.length);
+    const fitting = Math.floor((page.keys * RANGE_CHUNK_BYTES) / response.length);
     maxKeys = Math.max(1, Math.min(2 * maxKeys, fitting, MAX_CHUNK_KEYS));
     // A copy of the header only, so that the first response is not kept.
     first = { ...first, header: Buffer.from(first.header), fields: [] };
@@ -64,15 +69,15 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
 }
 
 async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
-  await stream.call.memory.roomForAnswer(CHUNK_BYTES);
+  await stream.call.memory.waitForResponseMemory(RANGE_CHUNK_BYTES);
   const page = pageOf(await read(request, stream.call));
   const fields: Buffer[] = [];
   let [bytes, maxKeys] = [0, FIRST_CHUNK_KEYS];
   for (const field of page.fields) {
-    if (fields.length === maxKeys || (bytes > 0 && bytes + field.length > CHUNK_BYTES)) {
+    if (fields.length === maxKeys || (bytes > 0 && bytes + field.length > RANGE_CHUNK_BYTES)) {
       sendChunk(stream, fields.splice(0), null);
       [bytes, maxKeys] = [0, Math.min(2 * maxKeys, MAX_CHUNK_KEYS)];
-      await stream.room();
+      await stream.waitUntilDrained();
     }
     fields.push(field);
     bytes += field.length;

@@ -45,7 +45,7 @@ export class RelayedWatches implements RelayedStream {
   /** A periodic progress request. Without it, an idle watch would resume at its start revision, which may have been compacted. */
   readonly reminder = PROGRESS_REQUEST;
   /** Watches that await their "created" response. Servers respond in request order. */
-  readonly #asked: RelayedWatch[] = [];
+  readonly #pendingCreates: RelayedWatch[] = [];
   readonly #created = new Map<WatchId, RelayedWatch>();
   /** The ids of resumed watches that the new server has not confirmed yet. */
   #resuming: WatchId[] = [];
@@ -66,12 +66,12 @@ export class RelayedWatches implements RelayedStream {
           repeated: 0,
           cancellation: null,
         };
-        this.#asked.push(watch);
+        this.#pendingCreates.push(watch);
         return;
       }
       case "cancel": {
         const { watchId } = content;
-        const asked = this.#asked.find(({ chosenId }) => chosenId !== 0 && chosenId === watchId);
+        const asked = this.#pendingCreates.find(({ chosenId }) => chosenId !== 0 && chosenId === watchId);
         const watch = this.#created.get(watchId) ?? asked;
         if (watch !== undefined) watch.cancellation = request;
         return;
@@ -90,10 +90,10 @@ export class RelayedWatches implements RelayedStream {
     for (const [id, watch] of this.#created) {
       watch.repeated += watch.received;
       watch.received = 0;
-      requests.push(continuation(id, watch));
+      requests.push(resumeRequest(id, watch));
     }
-    for (const { request } of this.#asked) requests.push(request);
-    for (const { cancellation } of [...this.#created.values(), ...this.#asked]) {
+    for (const { request } of this.#pendingCreates) requests.push(request);
+    for (const { cancellation } of [...this.#created.values(), ...this.#pendingCreates]) {
       if (cancellation !== null) requests.push(cancellation);
     }
     if (this.#isProgressWanted) requests.push(PROGRESS_REQUEST);
@@ -112,7 +112,7 @@ export class RelayedWatches implements RelayedStream {
         this.#created.delete(resumed);
         return cancellation(response, resumed);
       }
-      const watch = this.#asked.shift();
+      const watch = this.#pendingCreates.shift();
       if (watch === undefined || isCanceled) return response;
       watch.next = watch.startRevision === 0 ? revision + 1 : watch.startRevision;
       this.#created.set(id, watch);
@@ -122,12 +122,12 @@ export class RelayedWatches implements RelayedStream {
     if (isCanceled) this.#created.delete(id);
     else if (events > 0) return watch === undefined ? response : newEvents(watch, response, summary);
     else if (watch !== undefined) watch.next = Math.max(watch.next, revision + 1);
-    else return this.#progressed(response, revision);
+    else return this.#handleProgress(response, revision);
     return response;
   }
 
   /** Advances all watches on a progress response. Forwards it only if the client, and not just the frontend, asked for one. */
-  #progressed(response: Buffer, revision: Revision): Buffer | null {
+  #handleProgress(response: Buffer, revision: Revision): Buffer | null {
     for (const watch of this.#created.values()) watch.next = Math.max(watch.next, revision + 1);
     const isWanted = this.#isProgressWanted;
     this.#isProgressWanted = false;
@@ -146,7 +146,7 @@ function contentOf(request: Buffer): WatchRequest | null {
 }
 
 /** Returns the request with which another server continues a watch. */
-function continuation(id: WatchId, { request, next }: RelayedWatch): Buffer {
+function resumeRequest(id: WatchId, { request, next }: RelayedWatch): Buffer {
   const cursor = new MessageCursor(request);
   cursor.find(bytesTag(WATCH_REQUEST.create_request));
   // Appended fields override the original ones, because protobuf uses a field's last occurrence.

@@ -21,7 +21,7 @@ import {
   getOutcome,
   MAYBE_DONE,
   NOT_DONE,
-  passedOutcome,
+  forwardedCallOutcome,
   putOutcome,
   type AttemptOutcome,
 } from "../leader-proxy/attempt-outcome.ts";
@@ -29,11 +29,11 @@ import type { ClusterConnection } from "../leader-proxy/cluster-connection.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { failedReply, OK_REPLY, refusedReply, type FrontendReply } from "../leader-proxy/frontend-reply.ts";
 import { callLeader, unservedReply, type CallResult, type SendAttempt } from "../leader-proxy/leader-call.ts";
-import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
+import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";
-import { StreamedResponse, type TakesWhole } from "./streamed-response.ts";
-import { DelayedCalls, waitsAgain, type DelayedCaller } from "./delayed-calls.ts";
+import { StreamedResponse, type ShouldBuffer } from "./streamed-response.ts";
+import { DelayedCalls, shouldRetryDelayed, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
@@ -56,12 +56,12 @@ export interface RouterOptions {
 export const MAX_CALLS = 10_000;
 
 /** How long a read that any server can answer waits for a leader. */
-const LEADER_MS = 500;
+const LEADER_WAIT_MS = 500;
 
 /** How an etcd client's call is routed. A "localRead" may go to any member and return stale data. */
-export type PassedKind = "write" | "writeWithoutIds" | "read" | "localRead";
+export type ForwardedCallKind = "write" | "writeWithoutIds" | "read" | "localRead";
 
-export function isWrite(kind: PassedKind): boolean {
+export function isWrite(kind: ForwardedCallKind): boolean {
   return kind === "write" || kind === "writeWithoutIds";
 }
 
@@ -69,32 +69,32 @@ export function isWrite(kind: PassedKind): boolean {
 const LOGIN_MS = 60_000;
 
 /** The outcome when the client has cancelled. It counts as answered, so that the leader is not suspected. */
-const GIVEN_UP: AttemptOutcome = { kind: "answered", reply: {} };
+const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
   DelayedCaller;
 
 /** The flow-control window of a dedicated connection: the most that the frontend buffers of a streamed response. */
-export const OWN_WINDOW_BYTES = 1024 * 1024;
+export const DEDICATED_WINDOW_BYTES = 1024 * 1024;
 /** After this long without data on a dedicated connection, the server gets a PING, with the same time to reply. */
-const OWN_SILENCE_MS = 2000;
+const DEDICATED_PING_MS = 2000;
 
-const OWN_CONNECTION = {
+const DEDICATED_CONNECTION = {
   maxMessageBytes: Infinity,
-  silenceMs: OWN_SILENCE_MS,
-  streamWindowBytes: OWN_WINDOW_BYTES,
+  silenceMs: DEDICATED_PING_MS,
+  streamWindowBytes: DEDICATED_WINDOW_BYTES,
 };
 
 /** How the answer to a call of an etcd client is taken from the server. */
 export interface BufferingPolicy {
-  readonly takesWhole: TakesWhole;
+  readonly takesWhole: ShouldBuffer;
   readonly hasOwnConnection: boolean;
 }
 
-export const WHOLE: BufferingPolicy = { takesWhole: () => true, hasOwnConnection: false };
+export const BUFFER_WHOLE_RESPONSE: BufferingPolicy = { takesWhole: () => true, hasOwnConnection: false };
 
 /** A reply to a forwarded call. `arriving` is a response that is still streaming in, and must be read or cancelled. */
-export type PassedReply = FrontendReply & { readonly arriving?: StreamedResponse };
+export type ForwardedCallReply = FrontendReply & { readonly arriving?: StreamedResponse };
 
 interface ClientCall {
   /** The approximate memory used by the call's keys and values. */
@@ -114,7 +114,7 @@ type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 /** Returns the calls of the FrontEnd service that the router serves. */
 export function routedKeys(router: Router): KeyHandlers {
   return {
-    Get: (request, call) => getWhenRoom(router, request, call),
+    Get: (request, call) => getWithinBudget(router, request, call),
     Put: (request, call) =>
       router.put(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
     PutMany: (request, call) =>
@@ -123,21 +123,21 @@ export function routedKeys(router: Router): KeyHandlers {
 }
 
 function arrivingOutcome(arriving: StreamedResponse): AttemptOutcome {
-  const reply: PassedReply = { ...OK_REPLY, arriving };
+  const reply: ForwardedCallReply = { ...OK_REPLY, arriving };
   return { kind: "answered", reply };
 }
 
 /** Serves a Get. A value that exceeds the client's memory budget is dropped, and read again when memory is free. */
-async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
+async function getWithinBudget(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
     const reply = await router.get(request, call.remainingMs, router.authenticator.credentialsOf(call), call);
     const bytes = reply.value?.length ?? 0;
-    if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
+    if (bytes <= SMALL_RESPONSE_BYTES || !(call instanceof ServerCall)) return reply;
     return call.memory.reserveAnswer(bytes, request.key.length) ? reply : call;
   };
   const first = await tryGet();
   if (!(first instanceof ServerCall)) return first;
-  await first.memory.roomForAnswer(0);
+  await first.memory.waitForResponseMemory(0);
   const second = first.isOver ? first : await tryGet();
   return second instanceof ServerCall ? failedReply("UNAVAILABLE", "the call was cancelled") : second;
 }
@@ -230,13 +230,13 @@ export class Router {
    * Passes a call of an etcd client on, unless the client has given up. The reply has the response as its value or as `arriving`,
    * or the error as its status.
    */
-  async pass(
+  async forward(
     path: string,
     request: Buffer,
     caller: Caller,
-    kind: PassedKind,
+    kind: ForwardedCallKind,
     buffering: BufferingPolicy,
-  ): Promise<PassedReply> {
+  ): Promise<ForwardedCallReply> {
     const message = frameMessage(request);
     const attempts: StreamedResponse[] = [];
     // Forward the client's own retry ids, which a member prefers to the frontend's.
@@ -247,17 +247,17 @@ export class Router {
     const sendWith =
       (metadata: Metadata): SendAttempt =>
       (client, timeoutMs, done) => {
-        if (caller.isOver) return done(GIVEN_UP);
+        if (caller.isOver) return done(CLIENT_CANCELLED);
         const options = {
           timeoutMs,
-          metadata: this.#delayed.marked([
+          metadata: this.#delayed.withBacklogFlag([
             ...metadata,
             ...(clientIds === null ? [] : [[CLIENT_CALL, clientIds] as const]),
             ...this.authenticator.credentialsOf(caller)(client.address),
           ]),
         };
         const own = buffering.hasOwnConnection
-          ? client.dialer.newClient(client.address, OWN_CONNECTION)
+          ? client.dialer.newClient(client.address, DEDICATED_CONNECTION)
           : null;
         const attempt = new StreamedResponse(
           own ?? client.grpc,
@@ -265,9 +265,9 @@ export class Router {
           options,
           buffering.takesWhole,
           (answer, end) => {
-            if (caller.isOver) done(GIVEN_UP);
+            if (caller.isOver) done(CLIENT_CANCELLED);
             else if (answer instanceof StreamedResponse) done(arrivingOutcome(answer));
-            else done(passedOutcome(answer, end, isWrite(kind)));
+            else done(forwardedCallOutcome(answer, end, isWrite(kind)));
           },
         );
         if (own !== null) attempt.onEnded = () => own.close();
@@ -276,8 +276,8 @@ export class Router {
         attempt.call.send(message, true);
       };
     const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_MS : null);
-    let reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
-    while (this.#delayed.remove(caller) && waitsAgain(caller, reply)) {
+    let reply: ForwardedCallReply = await this.#route(kind, request.length, callerMs, sendWith);
+    while (this.#delayed.remove(caller) && shouldRetryDelayed(caller, reply)) {
       // Clear the list before retrying, so that finished attempts do not accumulate.
       for (const { call } of attempts.splice(0)) if (!call.isOver) call.cancel();
       reply = await this.#route(kind, request.length, caller.remainingMs, sendWith);
@@ -313,7 +313,7 @@ export class Router {
         request,
         timeoutMs,
         settle,
-        delayed.marked(credentials(client.address)),
+        delayed.withBacklogFlag(credentials(client.address)),
         (headers) => {
           if (caller instanceof ServerCall && isDelayed(headers)) delayed.add(caller, bytes);
         },
@@ -322,7 +322,7 @@ export class Router {
   }
 
   #route(
-    kind: PassedKind,
+    kind: ForwardedCallKind,
     bytes: number,
     callerMs: number | null,
     sendWith: (metadata: Metadata) => SendAttempt,
@@ -348,7 +348,7 @@ export class Router {
     };
     const call = { send: sendOnce, abandoned: MAYBE_DONE, repeatable: false };
     const run: ClientCall["run"] = async (cluster, budget) => {
-      const leader = await cluster.waitForLeader(Math.min(budget.deadline, deadlineIn(LEADER_MS)));
+      const leader = await cluster.waitForLeader(Math.min(budget.deadline, deadlineIn(LEADER_WAIT_MS)));
       const result = leader === null ? null : await callLeader(cluster, call, budget);
       return result?.kind === "answered" ? result : this.#localReads.read(cluster, send, budget);
     };

@@ -27,17 +27,17 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
     const passRequests = async (): Promise<void> => {
       for await (const request of stream) {
         // Backpressure: requests are kept until answered, so accept no more while the client is not reading.
-        await stream.room();
+        await stream.waitUntilDrained();
         relayed.requested(request);
         server?.call.send(frameMessage(request));
         // Further requests wait at the client while there is no server.
-        await (server?.room().catch(() => hasServer.promise) ?? hasServer.promise);
+        await (server?.waitUntilDrained().catch(() => hasServer.promise) ?? hasServer.promise);
       }
       hasEnded = true;
       server?.call.finish();
     };
     passRequests().catch(ignoreGrpcError);
-    await leaders.follow(stream, path, async (next) => {
+    await leaders.relayToLeader(stream, path, async (next) => {
       server = next;
       hasServer.resolve();
       hasServer = Promise.withResolvers();
@@ -51,7 +51,7 @@ export function relayStream(leaders: LeaderStreams, path: string, begin: () => R
           const passed = relayed.responded(response);
           if (passed === null) continue;
           sendMessage(stream.call, passed);
-          await stream.room();
+          await stream.waitUntilDrained();
         }
       } finally {
         clearInterval(timer);

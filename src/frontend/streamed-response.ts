@@ -1,4 +1,9 @@
-import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../net/grpc/client/client-call.ts";
+import type {
+  CallEnd,
+  GrpcCallOptions,
+  ClientCall,
+  ResponseHandler,
+} from "../net/grpc/client/client-call.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { HeaderField } from "../net/grpc/http2/hpack/header-table.ts";
 import { isDelayed } from "../api/limits/delay-notice.ts";
@@ -6,7 +11,7 @@ import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
 /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
-export type TakesWhole = (byteLength: number) => boolean;
+export type ShouldBuffer = (byteLength: number) => boolean;
 
 /** Gets the whole answer, or one that has only begun; null if the call failed. */
 export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
@@ -16,7 +21,7 @@ const HEAD_BYTES = 128;
 
 /** A streamed response has no deadline. It fails instead if the server sends nothing for this long despite an open window. */
 const SILENCE_MS = 10_000;
-const SILENT = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
+const RESPONSE_STALLED = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
 const BEGUN: CallEnd = { error: null, isUnprocessed: false };
 const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
@@ -30,7 +35,7 @@ export class StreamedResponse implements ResponseHandler {
   onDelayed: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
   byteLength = 0;
-  readonly #takesWhole: TakesWhole;
+  readonly #takesWhole: ShouldBuffer;
   readonly #done: AnswerDone;
   #state: "beginning" | "gathering" | "passing" = "beginning";
   #chunks: Buffer[] = [];
@@ -41,8 +46,8 @@ export class StreamedResponse implements ResponseHandler {
   constructor(
     client: GrpcClient,
     path: string,
-    options: CallOptions,
-    takesWhole: TakesWhole,
+    options: GrpcCallOptions,
+    takesWhole: ShouldBuffer,
     done: AnswerDone,
   ) {
     this.#takesWhole = takesWhole;
@@ -56,12 +61,12 @@ export class StreamedResponse implements ResponseHandler {
   }
 
   /** Yields the message. The server may send more only when that has been taken. Throws GrpcError if the rest is lost. */
-  async *pieces(): AsyncGenerator<Buffer> {
+  async *chunks(): AsyncGenerator<Buffer> {
     for (;;) {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
       if (this.#end !== null) break;
       this.call.allowMore();
-      const timer = setTimeout(() => this.call.fail(SILENT), SILENCE_MS);
+      const timer = setTimeout(() => this.call.fail(RESPONSE_STALLED), SILENCE_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
     }
@@ -75,7 +80,8 @@ export class StreamedResponse implements ResponseHandler {
   bytes(bytes: Buffer): void {
     this.#chunks.push(bytes);
     this.#receivedBytes += bytes.length;
-    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + HEAD_BYTES) this.#judge();
+    if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES + HEAD_BYTES)
+      this.#chooseBuffering();
     if (this.#state === "passing") this.#wakeReader?.();
     else this.call.allowMore();
   }
@@ -87,7 +93,7 @@ export class StreamedResponse implements ResponseHandler {
     if (end.error !== null) return this.#done(null, end);
     if (this.#state === "beginning" && this.#receivedBytes >= PREFIX_BYTES) this.#readPrefix();
     if (this.#receivedBytes === PREFIX_BYTES + this.byteLength)
-      this.#done(joined(this.#chunks.splice(0)), end);
+      this.#done(concatChunks(this.#chunks.splice(0)), end);
     else this.#done(null, { ...end, error: WRONG_SIZE });
   }
 
@@ -95,7 +101,7 @@ export class StreamedResponse implements ResponseHandler {
 
   drained(): void {}
 
-  #judge(): void {
+  #chooseBuffering(): void {
     this.#readPrefix();
     this.#state = this.#takesWhole(this.byteLength) ? "gathering" : "passing";
     if (this.#state === "gathering") return;
@@ -105,13 +111,13 @@ export class StreamedResponse implements ResponseHandler {
   }
 
   #readPrefix(): void {
-    const bytes = joined(this.#chunks);
+    const bytes = concatChunks(this.#chunks);
     this.byteLength = bytes.readUInt32BE(1);
     this.#chunks = [bytes.subarray(PREFIX_BYTES)];
   }
 }
 
-function joined(chunks: readonly Buffer[]): Buffer {
+function concatChunks(chunks: readonly Buffer[]): Buffer {
   const [first] = chunks;
   return first !== undefined && chunks.length === 1 ? first : Buffer.concat(chunks);
 }

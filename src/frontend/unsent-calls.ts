@@ -1,6 +1,6 @@
 import { expectedError } from "../base/errors.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { callOnce } from "../net/probe.ts";
+import { callMemberOnce } from "../net/probe.ts";
 import type { Router } from "./router.ts";
 
 const TIMEOUT_MS = 1000;
@@ -15,7 +15,7 @@ export async function reportUnsentCalls(
   const member = (await connection.observe()).find(({ reachable }) => reachable);
   const address = connection.client(member?.id ?? -1)?.address;
   if (address === undefined) return;
-  await callOnce(authenticator.asServer, address, "CountErrors", { arg: count }, TIMEOUT_MS).catch(
+  await callMemberOnce(authenticator.asServer, address, "CountErrors", { arg: count }, TIMEOUT_MS).catch(
     expectedError,
   );
 }

@@ -1,7 +1,7 @@
-import type { CallOptions } from "../net/grpc/client/client-call.ts";
+import type { GrpcCallOptions } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
-import type { Claim } from "../net/grpc/http2/memory-semaphore.ts";
+import type { MemoryReservation } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** A message of at least this size reserves memory first. Smaller ones are bounded by the stream's flow-control window. */
@@ -15,10 +15,10 @@ const MIN_CLAIMED_BYTES = 64 * 1024;
 export class Upstream extends ClientStream {
   readonly #downstream: ServerCall;
   /** The memory reservation for the message that is being received. */
-  #arriving: Claim | null = null;
-  readonly #arrived = new Map<Buffer, Claim>();
+  #arriving: MemoryReservation | null = null;
+  readonly #arrived = new Map<Buffer, MemoryReservation>();
 
-  constructor(client: GrpcClient, path: string, options: CallOptions, downstream: ServerCall) {
+  constructor(client: GrpcClient, path: string, options: GrpcCallOptions, downstream: ServerCall) {
     super(client, path, options);
     this.#downstream = downstream;
   }
@@ -44,7 +44,7 @@ export class Upstream extends ClientStream {
   }
 
   /** Releases all memory reservations. Must be called after the call has ended. */
-  releaseRoom(): void {
+  releaseMemory(): void {
     for (const claim of [this.#arriving, ...this.#arrived.values()]) claim?.release();
   }
 }

@@ -9,30 +9,30 @@ import { GrpcError } from "../net/grpc/status.ts";
 import { streaming } from "../net/grpc/server/streaming-method.ts";
 import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
-import { encodeFields, fieldIn } from "../net/wire/etcd-codec.ts";
+import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
 import { coversEarlierAttempts, isUncertain } from "../leader-proxy/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
-import { decoded } from "../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../net/requests/request-cursor.ts";
 
 /** Sends a LeaseGrantRequest. */
 export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
 /** How long to wait for a leader that can remove a cancelled client from the lock queue. */
-const LEAVING_MS = 60_000;
+const DEQUEUE_TIMEOUT_MS = 60_000;
 /** The only field of a response that is not its header. */
 const CONTENT = bytesTag(HEADER + 1);
 
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
-const leaseIn = fieldIn("LockRequest", "lease");
+const leaseIn = fieldDecoder("LockRequest", "lease");
 
 /** Relays Lock or Campaign. A missing lease is granted here, because otherwise each retry would get a different one. */
 export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayWaiting(leaders, path, async (request, call) => {
-    if (decoded(request, leaseIn) !== NO_LEASE) return request;
+    if (decodeWithinLimits(request, leaseIn) !== NO_LEASE) return request;
     const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: NEW_LEASE_SECONDS }), call);
-    const lease = decoded(granted, fieldIn("LeaseGrantResponse", "ID"));
+    const lease = decodeWithinLimits(granted, fieldDecoder("LeaseGrantResponse", "ID"));
     return Buffer.concat([request, encodeFields("LockRequest", { lease })]);
   });
 }
@@ -48,7 +48,7 @@ export function relayWaiting(
       const request = frameMessage((await prepare?.(message, stream.call)) ?? message);
       let last: Buffer | null = null;
       let attempts = 0;
-      const relayed = leaders.follow(stream, path, async (upstream) => {
+      const relayed = leaders.relayToLeader(stream, path, async (upstream) => {
         attempts += 1;
         upstream.call.send(request, true);
         for await (const response of upstream) {
@@ -68,9 +68,9 @@ export function relayWaiting(
       if (!stream.signal.aborted) return;
       // The client cancelled while there was no leader. Resend the request and cancel it, so that the next leader
       // dequeues the client.
-      const signal = AbortSignal.timeout(LEAVING_MS);
+      const signal = AbortSignal.timeout(DEQUEUE_TIMEOUT_MS);
       leaders
-        .follow({ call: stream.call, signal }, path, (upstream) => upstream.send(request))
+        .relayToLeader({ call: stream.call, signal }, path, (upstream) => upstream.send(request))
         .catch(ignoreGrpcError);
       return;
     }

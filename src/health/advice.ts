@@ -6,10 +6,10 @@ import { INCARNATIONS_VERSION, reportedVersion } from "../engine/kv/cluster-vers
 import { majority } from "../engine/raft/quorum.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
-import { byId, nameSuffix, type Naming } from "./naming.ts";
+import { namingById, nameSuffix, type Naming } from "./naming.ts";
 import type { MemberStatus, ServerStatus } from "../../proto/raft.ts";
 import { rankSurvivors, rankedFilesOf } from "../engine/storage/recovery/survivor-ranking.ts";
-import { type ArchiveSteps, archiveLocation, choiceText } from "./archive-choice.ts";
+import { type ArchiveSteps, archiveLocationFromName, forceOrRestoreText } from "./archive-choice.ts";
 
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
@@ -23,7 +23,7 @@ const NO_ADVICE_YET =
   "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
 /** The input for advice: the members' current statuses, and the connection flags for suggested commands. */
-export interface Situation {
+export interface AdviceContext {
   readonly members: readonly MemberStatus[];
   readonly flags: CallFlags;
 }
@@ -39,11 +39,11 @@ export function spareVoters(members: readonly MemberStatus[]): number {
 }
 
 /** Describes a member that returned no status, as text to follow its name. It may still be running, firewalled or paused. */
-export function absenceText(situation: Situation, member: MemberStatus): string {
+export function absenceText(situation: AdviceContext, member: MemberStatus): string {
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
   if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
-  const isUnstarted = latestOf(members)?.unstarted.some((each) => each.id === id);
+  const isUnstarted = mostAppliedStatus(members)?.unstarted.some((each) => each.id === id);
   if (!isUnstarted && member.failure && isHiddenByNetwork(member))
     return `cannot be reached at ${address}, but may be running: ${failureText(member.failure, address)}`;
   const replacement = replacementAdvice(situation, member);
@@ -60,11 +60,11 @@ export function absenceText(situation: Situation, member: MemberStatus): string 
 }
 
 /** Returns the end of a sentence on how to replace a stopped member's files, or null if the other voters lack a quorum. */
-export function replacementAdvice({ members, flags }: Situation, member: MemberStatus): string | null {
+export function replacementAdvice({ members, flags }: AdviceContext, member: MemberStatus): string | null {
   const { id, address, supervised } = member;
   const voters = members.filter(({ voter }) => voter);
   const others = voters.filter((each) => each.id !== id);
-  const latest = latestOf(others);
+  const latest = mostAppliedStatus(others);
   if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
   const needsAll = supervised || reportedVersion(latest.clusterVersion) < INCARNATIONS_VERSION;
   const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? nameSuffix(members, id) !== "";
@@ -92,7 +92,7 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
 }
 
 /** Returns recovery advice for a cluster that has lost its quorum. */
-export function majorityAdvice({ members }: Situation, naming: Naming = byId(members)): string {
+export function majorityAdvice({ members }: AdviceContext, naming: Naming = namingById(members)): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
   if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? NO_ADVICE_YET;
@@ -111,7 +111,7 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
     : `stop all members, ${unmark}and start ${chosen} once with "${FORCE_FLAGS}"`;
   const choice =
     survivor &&
-    choiceText(
+    forceOrRestoreText(
       {
         name: naming.target(survivor.id),
         lastIndex: survivor.lastLogIndex,
@@ -180,7 +180,7 @@ export function salvageAdvice(stateFile: string): string {
 }
 
 /** Returns advice on replacing a member whose files must not be used again. */
-export function discardAdvice(situation: Situation, id: number): string {
+export function discardAdvice(situation: AdviceContext, id: number): string {
   const member = situation.members.find((each) => each.id === id);
   const replacement = member === undefined ? null : replacementAdvice(situation, member);
   if (replacement === null) return "It can be replaced only while a majority runs without it.";
@@ -190,7 +190,7 @@ export function discardAdvice(situation: Situation, id: number): string {
 
 /** Returns advice for a cluster that started empty although the archive `name` holds the keys of its predecessor `history`. */
 export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
-  const location = archiveLocation(name);
+  const location = archiveLocationFromName(name);
   const source = ["--from-cluster", history, ...BUMP_FLAGS];
   return (
     `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +
@@ -200,6 +200,6 @@ export function emptiedAdvice(name: string, history: string, flags: CallFlags): 
 }
 
 /** Returns the status of the member that has applied the most. */
-export function latestOf(members: readonly MemberStatus[]): ServerStatus | undefined {
+export function mostAppliedStatus(members: readonly MemberStatus[]): ServerStatus | undefined {
   return members.flatMap(({ server }) => server ?? []).toSorted((a, b) => b.lastApplied - a.lastApplied)[0];
 }

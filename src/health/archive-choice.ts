@@ -18,9 +18,9 @@ export interface ArchiveSteps {
   readonly restore: string;
 }
 
-export type ArchiveReach = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
+export type ArchiveProgressReport = Pick<ArchiveStatus, "name" | "reportedIndex" | "reportAgeMs">;
 
-export function isSilent({ reportAgeMs = Infinity }: ArchiveReach): boolean {
+export function isAgentSilent({ reportAgeMs = Infinity }: ArchiveProgressReport): boolean {
   return reportAgeMs >= SILENT_MS;
 }
 
@@ -28,15 +28,15 @@ export function isSilent({ reportAgeMs = Infinity }: ArchiveReach): boolean {
  * Returns the S3 URL or path in an archive's name, without any endpoint. Returns the placeholder "ARCHIVE" for a custom
  * --name.
  */
-export function archiveLocation(name: string): string {
+export function archiveLocationFromName(name: string): string {
   const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
   return bucket ?? (name.startsWith("/") ? name : "ARCHIVE");
 }
 
 /** Explains whether the surviving log or an archive has more data. `reports` holds each member's view of each archive. */
-export function choiceText(
+export function forceOrRestoreText(
   survivor: SurvivingLog,
-  reports: readonly ArchiveReach[],
+  reports: readonly ArchiveProgressReport[],
   stepsFor: (location: string) => ArchiveSteps,
 ): string {
   const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
@@ -46,7 +46,7 @@ export function choiceText(
       const latest = all.reduce((a, b) =>
         (b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a,
       );
-      return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocation(name)))}`;
+      return `${`The archive ${name}`.trim()} ${comparison(survivor, latest, stepsFor(archiveLocationFromName(name)))}`;
     },
   );
   const archives = texts.join(" ") || "No archive is known that could have more.";
@@ -55,14 +55,14 @@ export function choiceText(
 
 function comparison(
   { name, lastIndex, commitIndex }: SurvivingLog,
-  archive: ArchiveReach,
+  archive: ArchiveProgressReport,
   steps: ArchiveSteps,
 ): string {
   const { reportedIndex: index = 0 } = archive;
   const restore = `To restore it instead, ${steps.restore}.`;
   if (index > lastIndex)
-    return `reaches entry ${index}${isSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
-  if (index === 0 || isSilent(archive))
+    return `reaches entry ${index}${isAgentSilent(archive) ? " or further" : ""}, so a restore keeps more than a force. ${restore}`;
+  if (index === 0 || isAgentSilent(archive))
     return `ends at an unknown entry, and may have more: ${steps.status} shows its last index. ${restore}`;
   if (index <= commitIndex) return `reaches entry ${index}, so a force keeps all that it has.`;
   // A later leader may have committed other entries at the same indexes.

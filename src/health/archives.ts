@@ -4,7 +4,7 @@ import type { MemberStatus } from "../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../engine/kv/cluster-version.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 import { emptiedAdvice } from "./advice.ts";
-import { isSilent } from "./archive-choice.ts";
+import { isAgentSilent } from "./archive-choice.ts";
 
 /** An archive is behind when its lag exceeds its interval by this much. A healthy agent stays within a second or two. */
 const BEHIND_MS = 10_000;
@@ -18,25 +18,26 @@ type Warning = readonly [
 /** Merges the members' views into one status per archive, preferring members that have a leader and recent reports. */
 export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
   const servers = members.flatMap(({ server }) => server ?? []);
-  const told = preferring(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+  const reports = filterOrAll(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
     ({ archives = [], backupLagMs }) =>
-      archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
+      archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
   // Skip the markers of accepted data loss, which release 0.4 reports as archives.
-  const real = told.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
+  const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
   // Flag an old agent only once all members are upgraded: agents are upgraded last, and `raftkv check` must pass
   // meanwhile.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
-    const attended = preferring(all, (each) => !isSilent(each));
-    const informed = preferring(attended, ({ mayLagMore }) => !mayLagMore);
+    const withAgent = filterOrAll(all, (each) => !isAgentSilent(each));
+    const withExactLag = filterOrAll(withAgent, ({ mayLagMore }) => !mayLagMore);
     // Take the gaps from any member that reports them, because release 0.5 does not.
-    const gaps = attended.find((each) => each.gaps !== undefined)?.gaps;
+    const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
     // Take the test restore's age from the same member as the lag, because another member may have a later report.
-    const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
-      (a, b) => (b.lagMs > a.lagMs ? b : a),
-    );
+    const { lagMs, mayLagMore, proofAgeMs } = [
+      ...withExactLag,
+      ...(latest.fault === "" ? [] : [latest]),
+    ].reduce((a, b) => (b.lagMs > a.lagMs ? b : a));
     const { proofAgeMs: _, ...reported } = latest;
     return {
       ...reported,
@@ -54,11 +55,11 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
   const subject = `The archive ${name}`.trim();
   // Suggest no command line: members do not know the agent's encryption keys and retention, and omitting them would do
   // harm.
-  const advice = isSilent(archive)
+  const advice = isAgentSilent(archive)
     ? "Read the log of its agent, and start that with its usual command if it has ended."
     : "Read the log of its agent.";
   const warnings: Warning[] = [];
-  if (isSilent(archive)) {
+  if (isAgentSilent(archive)) {
     const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
     const end =
       name === ""
@@ -116,15 +117,15 @@ function lagText(archive: ArchiveStatus): string {
 
 /** Returns whether the latest state is known to be restorable, except for the lag. */
 function isRestorable(archive: ArchiveStatus): boolean {
-  return !archive.mayLagMore && archive.fault === "" && !isSilent(archive);
+  return !archive.mayLagMore && archive.fault === "" && !isAgentSilent(archive);
 }
 
 /** Returns an archive status for a release 0.3 member, which reports only the lag. */
-function unnamed(lagMs: number): ArchiveStatus {
+function legacyArchiveStatus(lagMs: number): ArchiveStatus {
   return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
 }
 
-function preferring<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+function filterOrAll<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
   return all.some(isBetter) ? all.filter(isBetter) : all;
 }
 

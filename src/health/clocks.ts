@@ -1,5 +1,5 @@
 /** Compares the clocks of the members with each other, and with that of the caller. */
-import { CLOCK_TOLERANCE_MS, isImpossible } from "../engine/kv/history/time-search.ts";
+import { STAMP_TOLERANCE_MS, isImpossibleTime } from "../engine/kv/history/time-search.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 
 /**
@@ -20,7 +20,7 @@ export function clockWarnings(
       ? ["this machine", callerMs]
       : ["another member", credible[(credible.length - 1) >> 1] ?? timeOfDayMs];
   if (!differ(timeOfDayMs, otherMs)) {
-    const hasLostTime = isImpossible(timeOfDayMs, Number.MAX_SAFE_INTEGER);
+    const hasLostTime = isImpossibleTime(timeOfDayMs, Number.MAX_SAFE_INTEGER);
     return hasLostTime ? [`has the time ${new Date(timeOfDayMs).toJSON()}. Set its clock.`] : [];
   }
   return [
@@ -30,5 +30,5 @@ export function clockWarnings(
 }
 
 function differ(aMs: number, bMs: number): boolean {
-  return Math.abs(aMs - bMs) > CLOCK_TOLERANCE_MS;
+  return Math.abs(aMs - bMs) > STAMP_TOLERANCE_MS;
 }

@@ -16,10 +16,10 @@ import { pause, type Clock } from "../base/clock.ts";
 import type { MemberVerdict } from "../net/wire/wire.ts";
 
 /** How long an inconclusive comparison is retried. */
-const RETRYING_MS = 3000;
+const RETRY_TIMEOUT_MS = 3000;
 const PAUSE_MS = 100;
 /** Offsets from the highest applied index at which to hash, tried in order. A higher write rate needs a larger offset. */
-const LEADS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
+const INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface KeyHash {
   readonly hash: number;
@@ -47,7 +47,7 @@ export async function compareMembers(
   clock: Clock,
   timeoutMs: number = Infinity,
 ): Promise<readonly MemberVerdict[]> {
-  for (const endMs = clock.nowMs() + Math.min(RETRYING_MS, timeoutMs); ; await pause(clock, PAUSE_MS)) {
+  for (const endMs = clock.nowMs() + Math.min(RETRY_TIMEOUT_MS, timeoutMs); ; await pause(clock, PAUSE_MS)) {
     const verdicts = await compareOnce(ids, calls);
     const isDecided =
       verdicts.every(({ state }) => state === "equal") || verdicts.some(({ state }) => state === "differs");
@@ -86,7 +86,7 @@ async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<
   judge(hashes, `its keys at revision ${revision}`, "the members have compacted different revisions");
   const { rest } = calls;
   if (rest !== undefined) {
-    for (const lead of LEADS) {
+    for (const lead of INDEX_OFFSETS) {
       const index = lead + Math.max(0, ...(await ask("its status", (id) => rest.appliedIndex(id))).values());
       hashes = await ask("hashing its state", (id) => rest.hash(id, index));
       if (haveOneBasis(hashes)) break;

@@ -1,12 +1,12 @@
 /** Why one process cannot connect to a member, and what to do. */
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { quotedCommand } from "./command-text.ts";
-import { byId, type Naming } from "./naming.ts";
+import { namingById, type Naming } from "./naming.ts";
 
 type PeerFailure = ServerStatus["peerFailures"][number];
 
 /** Connection failures to a member are ignored for this long after its start, because its peers need time to reconnect. */
-const SETTLING_MS = 5000;
+const RECONNECT_GRACE_MS = 5000;
 
 /** Returns whether a member without a status may well be running. */
 export function isHiddenByNetwork({ failure, otherServer }: MemberStatus): boolean {
@@ -38,11 +38,11 @@ export function failureText({ cause, detail }: PeerFailure, address: string): st
 export function linkWarnings(
   { peerFailures = [] }: ServerStatus,
   members: readonly MemberStatus[],
-  naming: Naming = byId(members),
+  naming: Naming = namingById(members),
 ): readonly string[] {
   return peerFailures.flatMap((failure) => {
     const other = members.find(({ id }) => id === failure.id);
-    if (other === undefined || (other.server?.uptimeMs ?? 0) < SETTLING_MS) return [];
+    if (other === undefined || (other.server?.uptimeMs ?? 0) < RECONNECT_GRACE_MS) return [];
     return `cannot connect to ${naming.mention([other.id])} at ${other.address}: ${failureText(failure, other.address)}`;
   });
 }

@@ -6,9 +6,9 @@ import type { Clock } from "../base/clock.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
-import { callUnary } from "../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../net/grpc/server/unary-call.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import { encodeFields, fieldsIn, type Etcd } from "../net/wire/etcd-codec.ts";
+import { encodeFields, messageDecoder, type Etcd } from "../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { defined } from "../base/assert.ts";
 import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
@@ -95,19 +95,19 @@ async function hash(client: Client, revision: number, usesIndex: boolean): Promi
     HASH_MS,
     usesIndex ? [[INDEX_HASH_HEADER, "1"]] : [],
   );
-  const fields = fieldsIn("HashKVResponse")(answer);
+  const fields = messageDecoder("HashKVResponse")(answer);
   return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
 async function stateHash(client: Client, index: number): Promise<KeyHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await maintenance(client, "HashKV", request, HASH_MS, [[STATE_HASH_HEADER, "1"]]);
-  const fields = fieldsIn("HashKVResponse")(answer);
+  const fields = messageDecoder("HashKVResponse")(answer);
   return { hash: fields.hash, basis: Number(fields.hash_revision) };
 }
 
 function status(client: Client): Promise<Etcd["StatusResponse"]> {
-  return maintenance(client, "Status", Buffer.alloc(0), READ_MS).then(fieldsIn("StatusResponse"));
+  return maintenance(client, "Status", Buffer.alloc(0), READ_MS).then(messageDecoder("StatusResponse"));
 }
 
 function maintenance(
@@ -119,7 +119,7 @@ function maintenance(
 ): Promise<MessageCursor> {
   const { path } = RPC.Maintenance[method];
   return new Promise((resolve, reject) => {
-    callUnary(
+    sendUnaryRequest(
       grpc,
       path,
       frameMessage(request),

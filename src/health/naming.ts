@@ -20,7 +20,7 @@ export interface Naming {
 }
 
 /** Names members for commands and probes, such as "Server 1 (m2)". */
-export function byId(members: readonly NamedMember[]): Naming {
+export function namingById(members: readonly NamedMember[]): Naming {
   return {
     subject: (id) => `Server ${id}${nameSuffix(members, id)}`,
     target: (id) => `server ${id}${nameSuffix(members, id)}`,
@@ -29,7 +29,7 @@ export function byId(members: readonly NamedMember[]): Naming {
 }
 
 /** Names members for the dashboard, such as "m2". */
-export function byName(members: readonly NamedMember[]): Naming {
+export function namingByName(members: readonly NamedMember[]): Naming {
   const nameOf = (id: number): string => memberName(members, id);
   return {
     subject: nameOf,

@@ -8,19 +8,19 @@ import { clockWarnings } from "./clocks.ts";
 import { linkWarnings } from "./connections.ts";
 import { vitalWarnings } from "./vital-warnings.ts";
 import { archivesOf, archiveWarnings, gapNotes } from "./archives.ts";
-import { standbyNotes, standbyProblems } from "./standby.ts";
+import { standbySummaryLines, standbyProblems } from "./standby.ts";
 import {
   absenceText,
   canVote,
   discardAdvice,
-  latestOf,
+  mostAppliedStatus,
   majorityAdvice,
   spareVoters,
-  type Situation,
+  type AdviceContext,
 } from "./advice.ts";
 import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./command-text.ts";
 import { incidentNotes, incidentWarnings } from "./incidents.ts";
-import { byId, type Naming } from "./naming.ts";
+import { namingById, type Naming } from "./naming.ts";
 
 /** All problem kinds, the most severe first. "error" means that writes fail on one server or on all. */
 const KINDS = {
@@ -128,7 +128,7 @@ export const NO_LEADER: Problem = problem(
 
 /** Returns the problems that a client of this one server meets. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
-  const naming = byId([]);
+  const naming = namingById([]);
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
   return sorted([
     ...leader,
@@ -146,12 +146,12 @@ export function clusterProblems(
   /** The results of `compareMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
   flags: CallFlags = NO_FLAGS,
-  naming: Naming = byId(members),
+  naming: Naming = namingById(members),
 ): readonly Problem[] {
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
   // Take alarms from the most up-to-date server, because a lagging one may still show a disarmed alarm.
-  const latest = latestOf(members);
+  const latest = mostAppliedStatus(members);
   const situation = { members, flags };
   const memberProblems = (member: MemberStatus): readonly Problem[] => {
     const { id, address, server } = member;
@@ -186,7 +186,7 @@ export function clusterProblems(
   };
   const standby = latest?.standby ?? latest?.takenOver;
   const problems = sorted([
-    ...(leaderId === null ? [withoutLeader(situation, naming)] : []),
+    ...(leaderId === null ? [noLeaderProblem(situation, naming)] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
     ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
     ...archivesOf(members)
@@ -211,14 +211,19 @@ function limitProblem(flags: CallFlags): Problem {
 export function clusterNotes(
   members: readonly MemberStatus[],
   flags: CallFlags = NO_FLAGS,
-  naming: Naming = byId(members),
+  naming: Naming = namingById(members),
 ): readonly string[] {
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
   const delays = `The rate of a limit has delayed calls within the last minute. ${raftkv(flags, "limit", "list")} shows which, and ${raftkv(flags, "top")} shows the clients. If they need more, raise that limit.`;
   const incidents = members.flatMap(({ id, server }) =>
     server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.subject(id)} ${text}`),
   );
-  return [...standbyNotes(members), ...gapNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
+  return [
+    ...standbySummaryLines(members),
+    ...gapNotes(members),
+    ...(isDelaying ? [delays] : []),
+    ...incidents,
+  ];
 }
 
 /** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
@@ -247,14 +252,14 @@ function versionProblems(servers: readonly ServerStatus[], naming: Naming): read
 }
 
 /** Returns whether one of the problems makes calls wait without end, or is that of a standby. Only then is a member NOT_SERVING in gRPC's health service. */
-export function turnsClientsAway(problems: readonly Problem[]): boolean {
+export function isNotServing(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }
 
-function withoutLeader(situation: Situation, naming: Naming): Problem {
+function noLeaderProblem(situation: AdviceContext, naming: Naming): Problem {
   const spare = spareVoters(situation.members);
   if (spare >= 0) return NO_LEADER;
-  const slow = situation.members.find((member) => maySlowlyLead(member, situation));
+  const slow = situation.members.find((member) => mayBeSlowLeader(member, situation));
   if (slow !== undefined) {
     const text = `No leader has answered in time, but a voter still follows ${naming.mention([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
     return problem("noLeader", null, text);
@@ -271,9 +276,9 @@ function withoutLeader(situation: Situation, naming: Naming): Problem {
  * Returns whether an unresponsive member may be a slow leader, because a voter still follows it. A leader without a
  * quorum would step down, and voters soon abandon a dead one.
  */
-function maySlowlyLead(
+function mayBeSlowLeader(
   { id, server, failure, waitsFor, otherServer }: MemberStatus,
-  { members }: Situation,
+  { members }: AdviceContext,
 ): boolean {
   if (server !== null || waitsFor || otherServer || (failure && failure.cause !== "silent")) return false;
   return members.some((each) => canVote(each) && each.server?.leaderId === id);
@@ -285,14 +290,14 @@ export interface ServedCluster extends Pick<ClusterStatus, "clusterId" | "member
 }
 
 /** Returns the problem that two addresses serve different clusters. `flags` connect to the unexpected one. */
-export function strangerProblem(main: ServedCluster, stranger: ServedCluster, flags: CallFlags): Problem {
+export function otherClusterProblem(main: ServedCluster, other: ServedCluster, flags: CallFlags): Problem {
   const serves = ({ address, clusterId, members }: ServedCluster): string =>
-    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${latestOf(members)?.keys ?? "unknown"})`;
-  const save = raftkv(flags, "snapshot", "save", `${stranger.clusterId}.backup`);
+    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${mostAppliedStatus(members)?.keys ?? "unknown"})`;
+  const save = raftkv(flags, "snapshot", "save", `${other.clusterId}.backup`);
   return problem(
     "otherCluster",
     null,
-    `${serves(stranger)}, but ${serves(main)}, so clients of both see different data. Only the latter is checked. ` +
+    `${serves(other)}, but ${serves(main)}, so clients of both see different data. Only the latter is checked. ` +
       `Correct the addresses, or run ${save} and stop the former: its writes are not in the other cluster.`,
   );
 }
@@ -300,7 +305,7 @@ export function strangerProblem(main: ServedCluster, stranger: ServedCluster, fl
 function alarmProblems(
   { alarms = [], diverged = [], forked = [], standby }: ServerHealth,
   naming: Naming,
-  situation: Situation,
+  situation: AdviceContext,
 ): readonly Problem[] {
   const disarm = etcdctl(situation.flags, "alarm", "disarm");
   const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;

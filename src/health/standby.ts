@@ -7,10 +7,10 @@ import { phaseOf } from "./standby-phase.ts";
 /** A higher lag is reported as a problem. An agent needs less time to recover from an election, or to replace another agent. */
 const MAX_LAG_MS = 5000;
 /** How long a measurement of the lag stays valid. An agent measures every second; if it stops, the lag grows with the clock. */
-const MEASURED_MS = 2000;
+const LAG_VALID_MS = 2000;
 
 /** The message for a standby in the phase "held" that has no stored reason. Agents of release 0.4 store none. */
-const UNKNOWN_HOLD =
+const DEFAULT_HOLD_REASON =
   'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
 
 export interface StandbyProblem {
@@ -22,13 +22,13 @@ export interface StandbyProblem {
 export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
   if (notes === null || loads === 0) return null;
   const ageMs = Math.abs(timeMs - notes.currentMs);
-  return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
+  return ageMs < notes.lagMs + LAG_VALID_MS && !notes.isIdle ? notes.lagMs : ageMs;
 }
 
 /** Returns why the standby has stopped following (phase "held") and what the operator can do, or null in any other phase. */
 export function holdReasonOf(state: StandbyState): string | null {
   const phase = phaseOf(state);
-  return phase.name === "held" ? phase.reason || UNKNOWN_HOLD : null;
+  return phase.name === "held" ? phase.reason || DEFAULT_HOLD_REASON : null;
 }
 
 export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
@@ -37,7 +37,7 @@ export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): s
 
 export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
-  if (isOpen) return state.awaitedRole ? [uncheckedUsers(state.awaitedRole, flags)] : [];
+  if (isOpen) return state.awaitedRole ? [uncheckedUsersProblem(state.awaitedRole, flags)] : [];
   const problems: StandbyProblem[] = [];
   const lagMs = lagMsOf(state);
   const heldBecause = holdReasonOf(state);
@@ -82,7 +82,7 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
   return problems;
 }
 
-function uncheckedUsers(role: string, flags: CallFlags): StandbyProblem {
+function uncheckedUsersProblem(role: string, flags: CallFlags): StandbyProblem {
   const what =
     "This cluster may lack the last changes of users and roles at its lost source, so revoked rights may count again";
   const advice = `Check its users, roles and passwords. Then end this warning with ${raftkv(flags, "role", "add", role)}`;
@@ -90,7 +90,7 @@ function uncheckedUsers(role: string, flags: CallFlags): StandbyProblem {
 }
 
 /** Returns a summary line for the operator if the cluster is a standby, and no line otherwise. */
-export function standbyNotes(members: readonly MemberStatus[]): readonly string[] {
+export function standbySummaryLines(members: readonly MemberStatus[]): readonly string[] {
   const [latest] = members
     .flatMap(({ server }) => server ?? [])
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
@@ -108,7 +108,7 @@ export function standbyNotes(members: readonly MemberStatus[]): readonly string[
 
 function causeOfLag({ notes, timeMs }: StandbyState): string {
   if (notes?.fault) return notes.fault;
-  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - MEASURED_MS)
+  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - LAG_VALID_MS)
     return '"raftkv follow run" does not report';
   return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
 }

@@ -3,7 +3,7 @@ import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus } from "../net/wire/wire.ts";
 import { clusterProblems, type ProblemKind } from "./problems.ts";
-import { byId } from "./naming.ts";
+import { namingById } from "./naming.ts";
 import { NO_FLAGS, type CallFlags } from "./command-text.ts";
 
 export interface StopVerdict {
@@ -41,7 +41,7 @@ export function stopVerdict(
   committedIndex: number,
   flags: CallFlags = NO_FLAGS,
 ): StopVerdict {
-  const named = byId(members).subject;
+  const named = namingById(members).subject;
   const member = members.find((each) => each.id === id);
   const others = members.filter((each) => each.id !== id);
   const problems = clusterProblems(members, null, undefined, flags);

@@ -18,9 +18,9 @@ type Kind =
 type Warning = readonly [kind: Kind, text: string];
 
 /** The fraction of a limit at which a warning is raised. The alert rules use the same threshold. */
-const NEAR = 0.9;
+const WARNING_RATIO = 0.9;
 /** The index has a higher threshold, because it can stay healthy at 90% of its limit, where history is compacted. */
-const INDEX_NEAR = 0.95;
+const INDEX_WARNING_RATIO = 0.95;
 
 /** Returns a member's resource warnings. Members of earlier releases report only their free disk space. */
 export function vitalWarnings(server: ServerStatus): readonly Warning[] {
@@ -33,7 +33,7 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
   const warnings: Warning[] = [];
   const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
   const storeBytes = vitals?.storeBytes ?? 0;
-  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= NEAR * (storeBytes + freeBytes);
+  const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= WARNING_RATIO * (storeBytes + freeBytes);
   if (isLow && !diskFull && !diskShort) {
     const mebibytes = Math.max(LOW_DISK_BYTES / 2 ** 20, Math.floor(freeBytes / 2 ** 20) + 1);
     warnings.push([
@@ -57,25 +57,25 @@ function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: Serve
 
 function limitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals): readonly Warning[] {
   return [
-    ...near(
+    ...nearLimitWarning(
       "quotaLow",
       vitals.storeBytes,
       alarms.includes("NOSPACE") ? Infinity : (vitals.quotaBytes ?? Infinity),
       "its quota. Delete keys and compact, or raise the quota.",
     ),
-    ...near(
+    ...nearLimitWarning(
       "indexLow",
       vitals.indexBytes,
       indexFull ? Infinity : vitals.indexLimitBytes,
       "the memory for its keys. Delete keys and compact, or add memory.",
     ),
-    ...near(
+    ...nearLimitWarning(
       "memoryLow",
       vitals.memoryBytes,
       vitals.memoryLimitBytes,
       "its memory. Add memory, or reduce the load.",
     ),
-    ...near(
+    ...nearLimitWarning(
       "descriptorsLow",
       vitals.connections,
       vitals.connectionsLimit,
@@ -84,8 +84,8 @@ function limitWarnings({ alarms = [], indexFull }: ServerStatus, vitals: Vitals)
   ];
 }
 
-function near(kind: Kind, used: number, limit: number, text: string): readonly Warning[] {
-  const share = kind === "indexLow" ? INDEX_NEAR : NEAR;
+function nearLimitWarning(kind: Kind, used: number, limit: number, text: string): readonly Warning[] {
+  const share = kind === "indexLow" ? INDEX_WARNING_RATIO : WARNING_RATIO;
   return used >= share * limit ? [[kind, `uses ${Math.floor((100 * used) / limit)} % of ${text}`]] : [];
 }
 

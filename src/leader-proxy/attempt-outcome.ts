@@ -39,7 +39,7 @@ export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
  * Classifies the reply to a forwarded etcd call. An error gets the code OK if it is final even when an earlier
  * attempt's outcome is unknown.
  */
-export function passedOutcome(
+export function forwardedCallOutcome(
   answer: Buffer | null,
   { error, isUnprocessed }: CallEnd,
   isWrite: boolean,

@@ -58,7 +58,7 @@ export class ClusterConnection {
   #highestTerm: Term = 0;
   readonly #watchers = new Set<Watcher>();
   /** Servers with an outstanding Status call of the search. */
-  readonly #asked = new Set<ServerClient>();
+  readonly #pendingPolls = new Set<ServerClient>();
   #nextRound: ReturnType<typeof setTimeout> | null = null;
   #rounds = 0;
   #closed = false;
@@ -162,22 +162,22 @@ export class ClusterConnection {
   #search(): void {
     if (this.#nextRound !== null) clearTimeout(this.#nextRound);
     this.#rounds = 0;
-    this.#round();
+    this.#pollRound();
   }
 
-  #round(): void {
+  #pollRound(): void {
     this.#nextRound = null;
     if (this.#closed || this.#watchers.size === 0) return;
     for (const connection of this.#clients.connections) this.#ask(connection);
     this.#rounds += 1;
-    this.#nextRound = setTimeout(() => this.#round(), backoffMs(BACKOFF, this.#rounds));
+    this.#nextRound = setTimeout(() => this.#pollRound(), backoffMs(BACKOFF, this.#rounds));
   }
 
   #ask({ id, client }: ServerConnection): void {
-    if (this.#asked.has(client)) return;
-    this.#asked.add(client);
+    if (this.#pendingPolls.has(client)) return;
+    this.#pendingPolls.add(client);
     client.send("Status", {}, STATUS_TIMEOUT_MS, (answer) => {
-      this.#asked.delete(client);
+      this.#pendingPolls.delete(client);
       if (!(answer instanceof RaftKvError) && this.#clients.isExpected(id, answer)) this.#update(id, answer);
     });
   }

@@ -39,19 +39,23 @@ export class KnownMembers {
   update({ role, term, members, configurationIndex }: ReportedMembers): "nothing" | "servers" | "cluster" {
     if (members.length === 0) return "nothing";
     const isLatest = term > this.#term || (term === this.#term && configurationIndex >= this.#index);
-    if (role === "leader" && isLatest) return this.#follow(members, term, configurationIndex);
+    if (role === "leader" && isLatest) return this.#adoptLeaderView(members, term, configurationIndex);
     // Ignore a report only if both term and index are old: a later leader may have truncated a change, which lowers the
     // index.
     if (term <= this.#term && configurationIndex <= this.#index) return "nothing";
-    const known = new Set(this.servers.map(placeOf));
+    const known = new Set(this.servers.map(memberKey));
     const candidates = members
       .map((member) => this.#withOverride(member))
-      .filter((member) => !known.has(placeOf(member)));
+      .filter((member) => !known.has(memberKey(member)));
     this.#candidates = [...this.#candidates, ...candidates];
     return candidates.length === 0 ? "nothing" : "servers";
   }
 
-  #follow(members: readonly Member[], term: Term, index: LogIndex): "nothing" | "servers" | "cluster" {
+  #adoptLeaderView(
+    members: readonly Member[],
+    term: Term,
+    index: LogIndex,
+  ): "nothing" | "servers" | "cluster" {
     const hadCandidates = this.#candidates.length > 0;
     this.#term = term;
     this.#index = index;
@@ -67,6 +71,6 @@ export class KnownMembers {
   }
 }
 
-function placeOf({ id, address }: Member): string {
+function memberKey({ id, address }: Member): string {
   return `${id}=${address}`;
 }

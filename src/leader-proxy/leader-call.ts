@@ -41,7 +41,7 @@ export interface UnservedCall {
 }
 
 /** When to look for another leader if the known one has not answered. */
-const SUSPICION_MS = 250;
+const LEADER_RECHECK_MS = 250;
 /** The pause between failed attempts. */
 const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
@@ -109,7 +109,7 @@ function attempt(
     };
     const suspicion = setTimeout(() => {
       unwatch = cluster.watch(leader, () => settle(call.abandoned));
-    }, SUSPICION_MS);
+    }, LEADER_RECHECK_MS);
     call.send(client, remainingMs(deadline), settle);
   });
 }

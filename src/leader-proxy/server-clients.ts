@@ -10,7 +10,7 @@ import { GrpcError } from "../net/grpc/status.ts";
 export const STARTING_REASON = "starting";
 
 /** Returns what a starting member is waiting for, from its Status error. Returns null for any other error. */
-export function waitsForOf({ cause }: RaftKvError): string | null {
+export function startupWaitReason({ cause }: RaftKvError): string | null {
   return cause instanceof GrpcError && cause.reason === STARTING_REASON ? cause.message : null;
 }
 
@@ -80,7 +80,7 @@ export class ServerClients {
     const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
-      const waitsFor = waitsForOf(answer);
+      const waitsFor = startupWaitReason(answer);
       return { id, status: null, instead: waitsFor !== null ? { waitsFor } : this.#whyUnreached(id) };
     }
     if (this.isExpected(id, answer)) return { id, status: answer };

@@ -1,7 +1,7 @@
 /** Reports the expiry of this process's certificates in its log, metrics and status. */
 import type { Logger } from "../base/observability/logger.ts";
 import { gauge, type Metric } from "../base/observability/metrics.ts";
-import type { CertificateEnd, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
+import type { CertificateExpiry, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
 
 const DAY_MS = 86_400_000;
@@ -32,7 +32,7 @@ export class CertificateWatch {
 
   /** The certificate file that expires first, or null without TLS. */
   get first(): { readonly file: string; readonly secondsLeft: number } | null {
-    const [end] = this.#ends();
+    const [end] = this.#expiries();
     return end ? { file: end.file, secondsLeft: Math.floor((end.endMs - this.#nowMs()) / 1000) } : null;
   }
 
@@ -48,7 +48,7 @@ export class CertificateWatch {
   /** Warns about each certificate that expires within 30 days: daily, when its file changes, and when it expires. */
   check(): void {
     const nowMs = this.#nowMs();
-    for (const { file, endMs } of this.#ends()) {
+    for (const { file, endMs } of this.#expiries()) {
       const fields = { file, ends: new Date(endMs).toISOString() };
       if (endMs - nowMs >= 1000 * CERTIFICATE_WARNING_SECONDS) {
         if (this.#warned.delete(file)) this.#log.info("a certificate was renewed", fields);
@@ -64,13 +64,13 @@ export class CertificateWatch {
   }
 
   metrics(): readonly Metric[] {
-    const samples = this.#ends().map(({ file, endMs }) => [{ file }, endMs / 1000] as const);
+    const samples = this.#expiries().map(({ file, endMs }) => [{ file }, endMs / 1000] as const);
     const help = "When a certificate or CA in use expires, since the epoch.";
     return samples.length === 0 ? [] : [gauge("raftkv_certificate_expiry_timestamp_seconds", help, samples)];
   }
 
   /** Returns the expiry of each certificate file, earliest first. */
-  #ends(): readonly CertificateEnd[] {
+  #expiries(): readonly CertificateExpiry[] {
     const all = this.#users.flatMap(({ tls }) => tls?.credentials.ends ?? []);
     return all
       .toSorted((a, b) => a.endMs - b.endMs)

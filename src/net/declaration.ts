@@ -5,7 +5,7 @@ import type { Decoded } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
 
 /** The privilege class of a method. auth/call-rights.ts defines who may call each class. */
-export type Kind = "open" | "keys" | "history" | "cluster" | "raft";
+export type PrivilegeClass = "open" | "keys" | "history" | "cluster" | "raft";
 
 /** How a frontend serves a method (frontend/etcd-routes.ts). */
 export type FrontendRoute =
@@ -31,7 +31,7 @@ type RightsCheck =
   | "inHandler";
 
 /** Optional properties of a method. By default, a method is authorized, rate-limited and counted. */
-interface Traits {
+interface MethodTraits {
   readonly check?: Exclude<RightsCheck, "atStart">;
   /** Exempt from rate limits although it accesses keys, because it releases a lock or only waits. */
   readonly unrated?: true;
@@ -66,8 +66,8 @@ interface Traits {
   readonly isSafeToRetry?: true;
 }
 
-interface Row<Request> extends Omit<Traits, "check"> {
-  readonly rights: Kind;
+interface MethodRow<Request> extends Omit<MethodTraits, "check"> {
+  readonly rights: PrivilegeClass;
   readonly format: RequestFormat<Request>;
   readonly check: RightsCheck;
   /** How a frontend routes the method; absent if it does not. Authorization is left to the handler or the receiving member. */
@@ -76,7 +76,7 @@ interface Row<Request> extends Omit<Traits, "check"> {
   readonly json: readonly string[];
 }
 
-export interface Declaration<Request = unknown> extends Row<Request> {
+export interface Declaration<Request = unknown> extends MethodRow<Request> {
   /** The gRPC path: "/package.Service/Method". */
   readonly path: string;
   /** The service name, without its package. */
@@ -86,27 +86,30 @@ export interface Declaration<Request = unknown> extends Row<Request> {
   readonly isNative: boolean;
 }
 
-export function rpc<Request>(
-  rights: Kind,
+export function declareRpc<Request>(
+  rights: PrivilegeClass,
   format: RequestFormat<Request>,
   frontend: FrontendRoute | null,
   json: readonly string[],
-  traits: Traits = {},
-): Row<Request> {
+  traits: MethodTraits = {},
+): MethodRow<Request> {
   const check = traits.check ?? (format.keys === undefined ? "atStart" : "linearizable");
   return { ...traits, rights, format, check, json, ...(frontend !== null && { frontend }) };
 }
 
 /** Declares a method of etcd's API. Its handler checks permissions itself, to report errors in the same order as etcd. */
-export const etcdRpc: typeof rpc = (rights, format, frontend, json, traits) =>
-  rpc(rights, format, frontend, json, { check: "inHandler", ...traits });
+export const etcdRpc: typeof declareRpc = (rights, format, frontend, json, traits) =>
+  declareRpc(rights, format, frontend, json, { check: "inHandler", ...traits });
 
-export function betweenMembers(peer: NonNullable<Traits["peer"]>, traits: Traits = {}): Row<BySchema> {
-  return rpc("raft", NO_KEYS, null, [], { ...traits, peer });
+export function peerRpc(
+  peer: NonNullable<MethodTraits["peer"]>,
+  traits: MethodTraits = {},
+): MethodRow<BySchema> {
+  return declareRpc("raft", NO_KEYS, null, [], { ...traits, peer });
 }
 
-type Declared<Name, Rows> = {
-  readonly [M in keyof Rows]: Rows[M] extends Row<infer Request>
+type DeclaredMethods<Name, Rows> = {
+  readonly [M in keyof Rows]: Rows[M] extends MethodRow<infer Request>
     ? Declaration<[Request] extends [BySchema] ? GeneratedRequest<Name, M> : Request>
     : never;
 };
@@ -124,14 +127,14 @@ type GeneratedRequest<Name, M> = Name extends keyof Services
 type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
 
 /** Declares a service. The types require a row for every method in its .proto file. */
-export function service<Name extends keyof Names, Rows extends Readonly<Record<Names[Name], Row<unknown>>>>(
-  fullName: Name,
-  rows: Rows,
-): Declared<Name, Rows> {
+export function service<
+  Name extends keyof Names,
+  Rows extends Readonly<Record<Names[Name], MethodRow<unknown>>>,
+>(fullName: Name, rows: Rows): DeclaredMethods<Name, Rows> {
   const common = { service: fullName.split(".").at(-1), isNative: fullName.startsWith("raft.") };
-  const methods = Object.entries<Row<unknown>>(rows).map(([name, row]) => [
+  const methods = Object.entries<MethodRow<unknown>>(rows).map(([name, row]) => [
     name,
     { ...row, ...common, name, path: `/${fullName}/${name}` },
   ]);
-  return Object.fromEntries(methods) as Declared<Name, Rows>;
+  return Object.fromEntries(methods) as DeclaredMethods<Name, Rows>;
 }

@@ -1,7 +1,7 @@
 import { NO_CREDENTIALS, type Credentials } from "./credentials.ts";
 import { Dial } from "./dialing/dial.ts";
 import type { MemberIdentity } from "./dialing/outcome.ts";
-import type { Network, Route } from "./dialing/network.ts";
+import type { Network, DialRoute } from "./dialing/network.ts";
 import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
@@ -13,7 +13,7 @@ import type { HoldEnd } from "./grpc/server/client-hold.ts";
  * After this long without a response, a peer URL counts as failed, so the next dial tries another, even if this one is
  * cancelled.
  */
-const SILENT_URL_MS = 900;
+const URL_FAILOVER_MS = 900;
 
 /** Opens connections to other RaftKV processes, and holds the credentials for calls on them. */
 export class Dialer {
@@ -23,7 +23,7 @@ export class Dialer {
   readonly urls: PeerUrls | null;
   readonly credentials: Credentials;
   readonly network: Network;
-  readonly #wanted: MemberIdentity | null;
+  readonly #expectedMember: MemberIdentity | null;
 
   constructor(
     tls: ClientTls | null,
@@ -36,11 +36,11 @@ export class Dialer {
     this.urls = urls;
     this.credentials = credentials;
     this.network = network;
-    this.#wanted = wanted;
+    this.#expectedMember = wanted;
   }
 
   with(credentials: Credentials): Dialer {
-    return new Dialer(this.tls, this.urls, credentials, this.network, this.#wanted);
+    return new Dialer(this.tls, this.urls, credentials, this.network, this.#expectedMember);
   }
 
   /**
@@ -103,18 +103,18 @@ export class Dialer {
     done: (outcome: ClientConnection | string) => void,
   ): () => void {
     const { peers, clock } = this.network;
-    const wanted = this.#wanted;
+    const wanted = this.#expectedMember;
     const peer = wanted === null ? peers.at(client.address) : peers.expect(wanted, client.address);
     const choice = this.#choose(client.address);
-    const silence = this.urls && clock.setTimer(SILENT_URL_MS, () => choice.report(false));
+    const silence = this.urls && clock.setTimer(URL_FAILOVER_MS, () => choice.report(false));
     const dial = new Dial(this.network, {
       route: this.#routeOf(choice),
       settings,
       timeoutMs,
       wanted,
       candidates: (resolved) => peer?.candidates(choice.address, resolved, wanted !== null) ?? resolved,
-      onFound: (member, ip) => peers.suggest(member, ip),
-      onStrangeCertificate: (ip) => peers.suggestToAll(ip),
+      onWrongMember: (member, ip) => peers.suggest(member, ip),
+      onTlsFailure: (ip) => peers.suggestToAll(ip),
       done: (outcome) => {
         silence?.cancel();
         if ("cause" in outcome) {
@@ -139,7 +139,7 @@ export class Dialer {
    * Builds the route for a URL. Without TLS settings, an https URL is dialed in plaintext, and the peer's error
    * explains the mismatch.
    */
-  #routeOf({ address, isTls, offer }: UrlChoice): Route {
+  #routeOf({ address, isTls, offer }: UrlChoice): DialRoute {
     return { address, tls: isTls ? this.tls : null, offer };
   }
 }

@@ -2,10 +2,10 @@
 import { majority } from "../engine/raft/quorum.ts";
 import type { ServerStatus } from "./wire/wire.ts";
 
-type Described = Pick<ServerStatus, "clusterId" | "members">;
+type ClusterMembership = Pick<ServerStatus, "clusterId" | "members">;
 
 /** Returns whether the cluster of a server has members, and none at these addresses. It may still know them by other names. */
-export function isStranger({ members }: Described, addresses: readonly string[]): boolean {
+export function hasNoMemberAt({ members }: ClusterMembership, addresses: readonly string[]): boolean {
   return members.length > 0 && !members.some(({ address }) => addresses.includes(address));
 }
 
@@ -13,7 +13,7 @@ export function isStranger({ members }: Described, addresses: readonly string[])
  * Returns the answers of the only cluster, or of the one at a majority of the `asked` addresses. Returns null if there
  * is neither.
  */
-export function ofMajority<T extends { readonly clusterId: string }>(
+export function majorityClusterAnswers<T extends { readonly clusterId: string }>(
   answers: readonly T[],
   asked: number,
 ): readonly T[] | null {
@@ -23,13 +23,13 @@ export function ofMajority<T extends { readonly clusterId: string }>(
 }
 
 /** Returns the statuses of the cluster that `addresses` mean; null if that is not clear. */
-export function ofMeantCluster<T extends Described>(
+export function targetClusterStatuses<T extends ClusterMembership>(
   statuses: readonly T[],
   addresses: readonly string[],
 ): readonly T[] | null {
-  const listing = new Set(statuses.flatMap((each) => (isStranger(each, addresses) ? [] : each.clusterId)));
+  const listing = new Set(statuses.flatMap((each) => (hasNoMemberAt(each, addresses) ? [] : each.clusterId)));
   return (
-    ofMajority(statuses, addresses.length) ??
+    majorityClusterAnswers(statuses, addresses.length) ??
     (listing.size === 1 ? statuses.filter(({ clusterId }) => listing.has(clusterId)) : null)
   );
 }

@@ -2,7 +2,7 @@ import { serverAddress, type Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 
-type Located = Pick<Member, "id" | "address">;
+type MemberAddress = Pick<Member, "id" | "address">;
 
 /**
  * The addresses of servers, "host:port". In a configuration, the address "" means that config.ini has it (base_address
@@ -19,17 +19,17 @@ export class Addresses {
   }
 
   /** Returns the address at which the member is normally reached, filling in the default from config.ini. */
-  advertised({ id, address }: Located): string {
+  advertised({ id, address }: MemberAddress): string {
     return address === "" ? serverAddress(this.#config, id) : address;
   }
 
   /** Returns the address as it is written in a configuration: the reverse of `advertised`. */
-  written({ id, address }: Located): string {
+  storedAddress({ id, address }: MemberAddress): string {
     return address === serverAddress(this.#config, id) ? "" : address;
   }
 
   /** Returns the address that this server dials for the member, honoring `via`. */
-  reached(member: Located): string {
+  reached(member: MemberAddress): string {
     return this.#via.get(member.id) ?? this.advertised(member);
   }
 }

@@ -106,7 +106,7 @@ export class PeerTransport implements Transport {
       <W>(decode: (wire: W) => PeerReply) =>
       (outcome: W | RaftKvError): void => {
         if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
-        settle(readable(decode, outcome));
+        settle(decodeReplyOrNull(decode, outcome));
       };
     switch (request.kind) {
       case "requestVote": {
@@ -121,7 +121,7 @@ export class PeerTransport implements Transport {
         connection.send(
           "AppendEntries",
           args,
-          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / ENTRY_BYTES_PER_MS),
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / ENTRY_BYTES_PER_MS),
           settleWith(appendEntriesReplyFromWire),
         );
         return;
@@ -147,7 +147,7 @@ export class PeerTransport implements Transport {
         peer.urgent.send(
           "ReadIndex",
           args,
-          this.#atLeast(READ_INDEX_TIMEOUT_MS),
+          this.#atLeastElectionTimeout(READ_INDEX_TIMEOUT_MS),
           settleWith(readIndexReplyFromWire),
         );
         return;
@@ -157,7 +157,7 @@ export class PeerTransport implements Transport {
         peer.urgent.send(
           "HashState",
           args,
-          this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS),
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
           settleWith(hashReplyFromWire),
         );
         return;
@@ -165,7 +165,8 @@ export class PeerTransport implements Transport {
       case "fetchValues": {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
         const bytes = values.reduce((sum, { valueLength }) => sum + valueLength, 0);
-        const timeoutMs = this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / COPY_BYTES_PER_MS);
+        const timeoutMs =
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS) + Math.floor(bytes / COPY_BYTES_PER_MS);
         peer.chunks.send(
           "FetchValues",
           { values, clusterId: this.#clusterId, to },
@@ -176,7 +177,12 @@ export class PeerTransport implements Transport {
       }
       case "versions": {
         const decode = (status: ServerStatus): PeerReply => versionsFromWire(status, to, this.#clusterId);
-        peer.urgent.send("Status", {}, this.#atLeast(APPEND_ENTRIES_TIMEOUT_MS), settleWith(decode));
+        peer.urgent.send(
+          "Status",
+          {},
+          this.#atLeastElectionTimeout(APPEND_ENTRIES_TIMEOUT_MS),
+          settleWith(decode),
+        );
         return;
       }
       default:
@@ -222,7 +228,7 @@ export class PeerTransport implements Transport {
       this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_MS), () => this.#stayConnected());
   }
 
-  #atLeast(timeoutMs: number): number {
+  #atLeastElectionTimeout(timeoutMs: number): number {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
   }
 
@@ -285,7 +291,7 @@ function chunkTimeoutMs({ offset, data, info }: SnapshotChunk): number {
 }
 
 /** Returns null if there was no reply, or an invalid one. */
-function readable<W, R>(decode: (wire: W) => R, outcome: W | RaftKvError): R | null {
+function decodeReplyOrNull<W, R>(decode: (wire: W) => R, outcome: W | RaftKvError): R | null {
   if (outcome instanceof RaftKvError) return null;
   try {
     return decode(outcome);

@@ -85,7 +85,7 @@ export class PeerUrls {
     const report = (hasAnswered: boolean): void => {
       if (offer !== null) return;
       if (hasAnswered) route.next = route.answered = url;
-      else if (!isSettled) this.#leave(address, (next) => isSame(next, url));
+      else if (!isSettled) this.#advanceToNextUrl(address, (next) => isSame(next, url));
       isSettled = true;
     };
     return { address: formatAddress(url), isTls: url.isTls, offer, report };
@@ -96,7 +96,7 @@ export class PeerUrls {
    * dialing cannot tell.
    */
   refused(address: string): void {
-    this.#leave(address, ({ isTls }) => !isTls);
+    this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
   }
 
   /** Records an unlisted URL at which a member says it runs. Ignores a plaintext URL if all listed ones are https. */
@@ -127,7 +127,7 @@ export class PeerUrls {
     return newest;
   }
 
-  #leave(address: string, hasFailed: (url: ServerUrl) => boolean): void {
+  #advanceToNextUrl(address: string, hasFailed: (url: ServerUrl) => boolean): void {
     const found = this.#find(address);
     if (found === null || !hasFailed(found.route.next)) return;
     const { route, choices } = found;

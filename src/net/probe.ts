@@ -51,7 +51,7 @@ export async function askStatus(
   address: string,
   timeoutMs: number,
 ): Promise<ServerStatus | RaftKvError> {
-  return callOnce(dialer, address, "Status", {}, timeoutMs).catch(expectedError);
+  return callMemberOnce(dialer, address, "Status", {}, timeoutMs).catch(expectedError);
 }
 
 /** Resolves to the statuses of the servers that answer, in the order of `addresses`. They may belong to any cluster. */
@@ -60,11 +60,13 @@ export async function statusesAt(
   addresses: readonly string[],
   timeoutMs: number,
 ): Promise<readonly ServerStatus[]> {
-  return answersOf(await askAll(addresses, (address) => callOnce(dialer, address, "Status", {}, timeoutMs)));
+  return answersOf(
+    await askAll(addresses, (address) => callMemberOnce(dialer, address, "Status", {}, timeoutMs)),
+  );
 }
 
 /** Makes one call to a member, on a connection of its own. Rejects as `RpcClient.call`. */
-export async function callOnce<M extends keyof ServiceRpcs["KeyValueStore"]>(
+export async function callMemberOnce<M extends keyof ServiceRpcs["KeyValueStore"]>(
   dialer: Dialer,
   address: string,
   method: M,

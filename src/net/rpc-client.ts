@@ -3,11 +3,11 @@ import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
 import type { CallEnd, ResponseHandler, UnaryDone } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
-import type { ConnectionSettings } from "./grpc/client/socket-connection.ts";
+import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS, type GrpcError } from "./grpc/status.ts";
-import { callUnary } from "./grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import { pathsWhere } from "./methods.ts";
@@ -56,7 +56,7 @@ export class RpcClient<S extends ServiceName> {
     address: string,
     dialer: Dialer = PLAIN_DIALER,
     traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
-    settings: Pick<ConnectionSettings, "pace"> = {},
+    settings: Pick<GrpcConnectionSettings, "pace"> = {},
   ) {
     this.#traffic = traffic;
     this.address = address;
@@ -111,7 +111,7 @@ export class RpcClient<S extends ServiceName> {
     const isPlain = credentials === NO_METADATA && began === undefined;
     if (isPlain && MULTIPLEXED.has(path) && this.grpc.multiplex(path, message, timeoutMs, answered)) return;
     const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(path), metadata: credentials };
-    callUnary(this.grpc, path, message, options, answered, began);
+    sendUnaryRequest(this.grpc, path, message, options, answered, began);
   }
 
   /** Closes the client gracefully: calls in flight still complete. */

@@ -1,5 +1,5 @@
 /** Prints the reference of all commands: `bun src/release/commands-page.ts > docs/commands.md`. */
-import { COMMANDS } from "../cli/command-line.ts";
+import { COMMAND_GROUPS } from "../cli/command-line.ts";
 import { frontendCommand } from "../cli/commands/serve/frontend.ts";
 import { serverCommand } from "../cli/commands/serve/server.ts";
 import { connectionOptions } from "../cli/shared/client-command.ts";
@@ -17,7 +17,7 @@ names of members.`;
 const { timeout: _timeout, ...CONNECTION } = connectionOptions(0);
 
 export function commandsPage(): string {
-  const groups = Object.entries({ "Running a cluster": [frontendCommand, serverCommand], ...COMMANDS });
+  const groups = Object.entries({ "Running a cluster": [frontendCommand, serverCommand], ...COMMAND_GROUPS });
   const sections = [
     INTRODUCTION,
     groups.map(([heading, commands]) => `- **${heading}:** ${commands.map(linkTo).join(", ")}`).join("\n"),

@@ -1,6 +1,6 @@
 /** Prints the page of etcd's flags: `bun src/release/flags-page.ts > docs/etcd-flags.md`. */
 import { namesIn } from "../cli/etcd/flag-help.ts";
-import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "../cli/etcd/flag-table.ts";
+import { SUPPORTED_FLAGS, RAFTKV_FLAGS, REFUSED_FLAGS, IGNORED_FLAGS } from "../cli/etcd/flag-table.ts";
 import type { Parameters } from "../cli/shared/command.ts";
 
 const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release/flags-page.ts > docs/etcd-flags.md -->
@@ -19,24 +19,24 @@ Start \`raftkv etcd\` with the flags of etcd 3.4 to 3.7, with or without the pre
 - **Leases** of two minutes or more keep their remaining time when the leader changes. Shorter leases restart with their full TTL.`;
 
 export function flagsPage(): string {
-  const etcdFlags = Object.entries(HONOURED).filter(([name]) => !Object.hasOwn(OWN_FLAGS, name));
+  const etcdFlags = Object.entries(SUPPORTED_FLAGS).filter(([name]) => !Object.hasOwn(RAFTKV_FLAGS, name));
   const sections = [
     INTRODUCTION,
     "## Honoured",
     flagTable(etcdFlags),
     "## Only in RaftKV",
-    flagTable(Object.entries(OWN_FLAGS)),
+    flagTable(Object.entries(RAFTKV_FLAGS)),
     "## Without meaning here",
     "A member ignores these flags, and logs why.",
     table(
       ["Flags", "Why"],
-      WITHOUT_MEANING.map((row) => [code(namesIn(row)), row.reason]),
+      IGNORED_FLAGS.map((row) => [code(namesIn(row)), row.reason]),
     ),
     "## Refused",
     "The member does not start with these flags, unless the value is empty or `--proxy=off`.",
     table(
       ["Flags", "Instead"],
-      REFUSED.map((row) => [code(namesIn(row)), row.instead]),
+      REFUSED_FLAGS.map((row) => [code(namesIn(row)), row.instead]),
     ),
   ];
   return `${sections.join("\n\n")}\n`;

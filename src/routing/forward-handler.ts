@@ -9,15 +9,19 @@ import type {
   LeaderRefusal,
   LeaderRequest,
   LeaderReply,
-  Withheld,
+  WithheldCommand,
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
 /** Handles a leader-only request after leadership has been confirmed. May reject with GrpcError. */
-export type Answerer = (body: Buffer, timeoutMs: number, author: string) => Promise<Buffer> | Buffer;
+export type LeaderRequestHandler = (
+  body: Buffer,
+  timeoutMs: number,
+  author: string,
+) => Promise<Buffer> | Buffer;
 
 /** Hooks for leader-only requests that must not wait while a large entry is applied. */
-export interface Urgency {
+export interface UrgentRequestHooks {
   /** Called as soon as the request reaches the leader, before leadership and permissions are checked. */
   arrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
@@ -25,14 +29,14 @@ export interface Urgency {
 }
 
 /** To be called when an admitted command is no longer in flight. */
-export type Ticket = () => void;
+export type ReleaseQuota = () => void;
 
 /** Checks commands against quotas before they are proposed (api/limits/quota-gate.ts). */
 export interface ProposalGate {
   /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
   readonly isActive: boolean;
   /** Returns a release callback if the command is admitted, and otherwise the error for its client, or `LATER`. */
-  admit(command: Buffer): Ticket | string;
+  admit(command: Buffer): ReleaseQuota | string;
 }
 
 const NO_ANSWER = Buffer.alloc(0);
@@ -49,16 +53,16 @@ const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
 export class ForwardHandler {
   gate: ProposalGate | null = null;
   readonly #node: Node;
-  readonly #answerers = new Map<string, Answerer>();
-  readonly #urgencies = new Map<string, Urgency>();
+  readonly #handlers = new Map<string, LeaderRequestHandler>();
+  readonly #urgentHooks = new Map<string, UrgentRequestHooks>();
 
   constructor(node: Node) {
     this.#node = node;
   }
 
-  serve(topic: string, answerer: Answerer, urgency: Urgency | null = null): void {
-    this.#answerers.set(topic, answerer);
-    if (urgency !== null) this.#urgencies.set(topic, urgency);
+  serve(topic: string, answerer: LeaderRequestHandler, urgency: UrgentRequestHooks | null = null): void {
+    this.#handlers.set(topic, answerer);
+    if (urgency !== null) this.#urgentHooks.set(topic, urgency);
   }
 
   /**
@@ -82,7 +86,7 @@ export class ForwardHandler {
     let [accepted, settled] = [0, 0];
     let last: SnapshotPosition | null = null;
     let isCommitted = true;
-    let withheld: Withheld[] | undefined;
+    let withheld: WithheldCommand[] | undefined;
     const gate = this.gate?.isActive === true ? this.gate : null;
     const finish = (): void =>
       reply({
@@ -136,7 +140,7 @@ export class ForwardHandler {
     author = "",
   }: LeaderRequest): Promise<LeaderReply> {
     const node = this.#node;
-    const urgency = this.#urgencies.get(topic);
+    const urgency = this.#urgentHooks.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
       urgency?.arrived(body);
@@ -153,7 +157,7 @@ export class ForwardHandler {
   }
 
   async #run(topic: string, body: Buffer, timeoutMs: number, author: string): Promise<Buffer | GrpcError> {
-    const answerer = this.#answerers.get(topic);
+    const answerer = this.#handlers.get(topic);
     if (answerer === undefined)
       return new GrpcError(STATUS.unimplemented, `the leader does not serve ${topic}`);
     try {

@@ -15,7 +15,7 @@ import type {
   LeaderRefusal,
   LeaderRequest,
   LeaderReply,
-  Silence,
+  NoReplyCause,
 } from "./leader-link.ts";
 
 /**
@@ -70,7 +70,7 @@ export class GrpcLink implements LeaderLink {
     });
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const client = this.#clientsOf(to)?.writes;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
@@ -83,12 +83,12 @@ export class GrpcLink implements LeaderLink {
       { commands, checkedIndex, from, clusterId: this.#clusterId, to },
       FORWARD_TIMEOUT_MS,
       (reply) => {
-        settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
+        settle(reply instanceof RaftKvError ? this.#noReplyCauseOf(client, reply) : fromWire(reply));
       },
     );
   }
 
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
     const client = this.#clientsOf(to)?.leaderRequests;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
@@ -105,7 +105,7 @@ export class GrpcLink implements LeaderLink {
       to,
     };
     client.send("AskLeader", args, timeoutMs, (reply) => {
-      settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
+      settle(reply instanceof RaftKvError ? this.#noReplyCauseOf(client, reply) : fromWire(reply));
     });
   }
 
@@ -123,7 +123,7 @@ export class GrpcLink implements LeaderLink {
     return this.#clients;
   }
 
-  #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
+  #noReplyCauseOf(client: Client, { code, cause }: RaftKvError): NoReplyCause {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // Reconnect after a denial: the connection's proof of the cluster secret may predate the leader's start, and so be
     // invalid.

@@ -1,16 +1,16 @@
 /** The messages from a member to the leader. The simulator has a link of its own. */
 import type { LogIndex, MemberId } from "../engine/raft/entry.ts";
-import type { Asker } from "../engine/raft/reads.ts";
+import type { ReadRequester } from "../engine/raft/reads.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
-interface Checked {
+interface AuthorizedMessage {
   /** The sender's applied index when it authorized the callers. */
   readonly checkedIndex: LogIndex;
 }
 
 /** Asks the leader to append commands to its log. */
-export interface Forward extends Checked {
+export interface Forward extends AuthorizedMessage {
   /** One or more encoded commands, each with its retry ids. */
   readonly commands: readonly Buffer[];
   /** The forwarding member, so that the leader replicates these entries to it without delay. */
@@ -26,7 +26,7 @@ export type LeaderRefusal =
   | "diskFull"
   | "diskStalled";
 
-interface Refusable {
+interface LeaderReplyBase {
   readonly refusal: LeaderRefusal | null;
   /** The least `checkedIndex` that the leader accepts. */
   readonly rightsIndex: LogIndex;
@@ -35,25 +35,25 @@ interface Refusable {
 }
 
 /** The error value which means that the quota check cannot decide yet, so the command should be retried. */
-export const LATER = "";
+export const RETRY_LATER = "";
 
 /** A command that a quota has kept out of the log. Only from cluster version 3 on. */
-export interface Withheld {
+export interface WithheldCommand {
   /** The command's index in the forwarded batch. */
   readonly at: number;
-  /** The error for the client, or `LATER` if the command should be retried. */
+  /** The error for the client, or `RETRY_LATER` if the command should be retried. */
   readonly error: string;
 }
 
 /** Sent when the leader has applied the accepted commands, or has given up on them, in which case `committed` is null. */
-export interface ForwardReply extends Refusable {
+export interface ForwardReply extends LeaderReplyBase {
   /** How many leading commands were accepted. All but those in `withheld` were appended. `refusal` applies to the remainder. */
   readonly accepted: number;
-  readonly withheld?: readonly Withheld[] | undefined;
+  readonly withheld?: readonly WithheldCommand[] | undefined;
 }
 
 /** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */
-export interface LeaderRequest extends Checked {
+export interface LeaderRequest extends AuthorizedMessage {
   /** Selects the handler that was registered with `ForwardHandler.serve`. */
   readonly topic: string;
   readonly body: Buffer;
@@ -61,16 +61,16 @@ export interface LeaderRequest extends Checked {
   /** The user and client address to record for a change (engine/kv/history/author.ts). */
   readonly author?: string | undefined;
   /** The requesting follower and its term. The request counts as that follower's acknowledgement of the leader. */
-  readonly asker?: Asker | undefined;
+  readonly asker?: ReadRequester | undefined;
 }
 
-export interface LeaderReply extends Refusable {
+export interface LeaderReply extends LeaderReplyBase {
   /** The handler's result. Meaningless if `refusal` is set. */
   readonly answer: Buffer | GrpcError;
 }
 
 /** Why a message has no reply. */
-export type Silence =
+export type NoReplyCause =
   /** The message has certainly not arrived. */
   | "unseen"
   /** The message may have arrived. */
@@ -83,7 +83,7 @@ export type Silence =
  * callers take a refusal or "unseen" as a guarantee that the request had no effect.
  */
 export interface LeaderLink {
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void;
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void;
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void;
   close(): void;
 }

@@ -3,7 +3,7 @@ import { pause } from "../base/clock.ts";
 import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
-import type { LeaderRequest, LeaderReply, Silence } from "./leader-link.ts";
+import type { LeaderRequest, LeaderReply, NoReplyCause } from "./leader-link.ts";
 import type { Writer } from "./pending-writes.ts";
 import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
 
@@ -13,7 +13,7 @@ import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
  */
 const MAX_APPLY_MS = 250;
 
-export interface Asker extends Omit<Writer, "needsLeadership"> {
+export interface LeaderRequestCaller extends Omit<Writer, "needsLeadership"> {
   /**
    * Whether the request changes state. If so, it is not retried after an unknown outcome: the retry could fail because
    * the first attempt succeeded.
@@ -28,7 +28,7 @@ export class LeaderRequestRouting {
   readonly #parts: RoutingParts;
   readonly #forwardHandler: ForwardHandler;
   /** Callbacks that abort the attempts waiting for the leader of `#term`. */
-  readonly #attempts = new Set<(reply: Silence) => void>();
+  readonly #attempts = new Set<(reply: NoReplyCause) => void>();
   #term: Term = 0;
 
   constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
@@ -36,12 +36,12 @@ export class LeaderRequestRouting {
     this.#forwardHandler = forwardHandler;
     parts.node.observe({
       afterTurn: () => {
-        if (this.#attempts.size > 0) this.#noteTerm();
+        if (this.#attempts.size > 0) this.#abortOnNewTerm();
       },
     });
   }
 
-  async ask(topic: string, body: Buffer, asker: Asker): Promise<LeaderRequestOutcome> {
+  async ask(topic: string, body: Buffer, asker: LeaderRequestCaller): Promise<LeaderRequestOutcome> {
     const { node, clock } = this.#parts;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
@@ -52,7 +52,7 @@ export class LeaderRequestRouting {
       const reply = await (leaderId === id
         ? this.#forwardHandler.answer(leaderRequest)
         : this.#send(leaderId, { ...leaderRequest, asker: { id, term } }, asker));
-      const outcome = await this.#read(reply, asker);
+      const outcome = await this.#handleReply(reply, asker);
       if (typeof outcome !== "string") return outcome;
       if (outcome === "lost" && asker.isChange) break;
     }
@@ -62,11 +62,11 @@ export class LeaderRequestRouting {
   #send(
     leaderId: MemberId,
     leaderRequest: LeaderRequest,
-    { isChange }: Asker,
-  ): Promise<LeaderReply | Silence> {
-    this.#noteTerm();
+    { isChange }: LeaderRequestCaller,
+  ): Promise<LeaderReply | NoReplyCause> {
+    this.#abortOnNewTerm();
     return new Promise((resolve) => {
-      const settle = (reply: LeaderReply | Silence): void => {
+      const settle = (reply: LeaderReply | NoReplyCause): void => {
         this.#attempts.delete(settle);
         resolve(reply);
       };
@@ -76,7 +76,10 @@ export class LeaderRequestRouting {
     });
   }
 
-  async #read(reply: LeaderReply | Silence, { isChange }: Asker): Promise<Buffer | GrpcError | Silence> {
+  async #handleReply(
+    reply: LeaderReply | NoReplyCause,
+    { isChange }: LeaderRequestCaller,
+  ): Promise<Buffer | GrpcError | NoReplyCause> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#parts;
     const { committed, refusal, answer } = reply;
@@ -87,7 +90,7 @@ export class LeaderRequestRouting {
     return answer;
   }
 
-  #noteTerm(): void {
+  #abortOnNewTerm(): void {
     const { currentTerm } = this.#parts.node.status();
     if (currentTerm !== this.#term) for (const end of this.#attempts) end("lost");
     this.#term = currentTerm;

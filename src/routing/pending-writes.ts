@@ -1,21 +1,21 @@
-import type { Caller } from "../auth/rights.ts";
+import type { CallSource } from "../auth/rights.ts";
 import { CallMap } from "../engine/kv/retries/call-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";
-import type { CommandResult } from "../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../engine/kv/state-machine.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
-import type { Proposal, Unsupported } from "../engine/kv/commands/proposal.ts";
+import type { Proposal, UnsupportedCommand } from "../engine/kv/commands/proposal.ts";
 
 /** In all cases but "done" and "unknown", nothing was written, and nothing will be. */
 export type WriteOutcome =
   /** The write was applied on this member. */
-  | { readonly kind: "done"; readonly result: CommandResult }
+  | { readonly kind: "done"; readonly result: ApplyResult }
   /** An attempt may have taken effect, or may still do so. */
   | { readonly kind: "unknown" }
   /** The caller lacks the required permissions. */
   | { readonly kind: "denied" }
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
-  | Unsupported
+  | UnsupportedCommand
   | { readonly kind: "overloaded" }
   /** A quota rejected the write. `error` names the limit. */
   | { readonly kind: "overQuota"; readonly error: string }
@@ -31,7 +31,7 @@ export interface Writer {
   /** Returns whether the caller has the rights, by the state that this member has applied. Asked before each attempt. */
   isAllowed(): boolean;
   /** The client's call. Absent for the member's internal writes. */
-  readonly caller?: Caller;
+  readonly caller?: CallSource;
   /** The write goes to no other member: it times out as soon as this one does not lead. */
   readonly needsLeadership?: boolean;
 }
@@ -76,7 +76,7 @@ export class PendingWrites {
   }
 
   /** Answers the callers of a command that this member has applied. */
-  applied({ routerId, routerCall }: RoutedCall, result: CommandResult): void {
+  applied({ routerId, routerCall }: RoutedCall, result: ApplyResult): void {
     if (this.#count === 0) return;
     let write = this.#newest.get(routerId, routerCall) ?? null;
     for (; write !== null; write = write.twin) this.#finish(write, { kind: "done", result });

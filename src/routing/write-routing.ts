@@ -24,10 +24,16 @@ import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
 import { Pipeline } from "../engine/node/pipeline.ts";
 import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
-import { WIDE_FACTOR } from "../engine/raft/options.ts";
+import { LARGE_BATCH_FACTOR } from "../engine/raft/options.ts";
 import { CallIds } from "./call-ids.ts";
 import type { ForwardHandler } from "./forward-handler.ts";
-import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
+import {
+  RETRY_LATER,
+  type ForwardReply,
+  type LeaderLink,
+  type NoReplyCause,
+  type WithheldCommand,
+} from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
 import { needsSpace } from "../engine/kv/commands/declarations.ts";
 import { proposalOf } from "../engine/kv/commands/proposal.ts";
@@ -123,7 +129,7 @@ export class WriteRouting {
     };
     this.#writes.add(write);
     this.#queue.push(write);
-    this.#planCheck(writer);
+    this.#scheduleExpiryCheck(writer);
     if (this.#timer === null) this.#setTimer();
     node.requestTurn();
     return promise;
@@ -143,7 +149,7 @@ export class WriteRouting {
       if (batch.length === 0) continue;
       this.#inFlight.push(batch);
       if (leaderId === id)
-        this.#forwardHandler.propose(batch, node.appliedIndex, (reply) => this.#replied(batch, reply));
+        this.#forwardHandler.propose(batch, node.appliedIndex, (reply) => this.#handleReply(batch, reply));
       else this.#forward(id, leaderId, batch);
     }
   }
@@ -154,7 +160,7 @@ export class WriteRouting {
     const ended = this.#pipeline.sent(commands.reduce((sum, { length }) => sum + length, 0));
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
-      this.#replied(batch, reply);
+      this.#handleReply(batch, reply);
     });
   }
 
@@ -169,7 +175,7 @@ export class WriteRouting {
   }
 
   get #maxBatchBytes(): number {
-    return this.#pipeline.isWide ? WIDE_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
+    return this.#pipeline.hasHighBandwidth ? LARGE_BATCH_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
   }
 
   /** Requeues all in-flight writes for the new term, without waiting for the former leader, which may be frozen. */
@@ -189,7 +195,7 @@ export class WriteRouting {
     for (const write of this.#queue) {
       if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
       taken += 1;
-      if (write.isOver || this.#endsIfLate(write, nowMs)) continue;
+      if (write.isOver || this.#expireIfLate(write, nowMs)) continue;
       if (write.writer.isAllowed()) {
         write.doubts += 1;
         bytes += write.bytes.length;
@@ -202,7 +208,7 @@ export class WriteRouting {
     return batch;
   }
 
-  #replied(batch: Batch, reply: ForwardReply | Silence): void {
+  #handleReply(batch: Batch, reply: ForwardReply | NoReplyCause): void {
     const accepted = typeof reply === "string" ? Number(reply === "lost") * batch.length : reply.accepted;
     const refused = batch.slice(accepted);
     for (const write of refused) write.doubts -= 1;
@@ -238,11 +244,11 @@ export class WriteRouting {
   }
 
   /** Fails or postpones the writes that a quota kept out of the log. Returns the rest of the batch. */
-  #withhold(batch: Batch, withheld: readonly Withheld[]): Batch {
+  #withhold(batch: Batch, withheld: readonly WithheldCommand[]): Batch {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
       const error = errors.get(at);
-      if (error === LATER) this.#postponed.push(write);
+      if (error === RETRY_LATER) this.#postponed.push(write);
       else if (error !== undefined) this.#writes.giveUp(write, { kind: "overQuota", error });
     }
     return batch.filter((_, at) => !errors.has(at));
@@ -281,7 +287,7 @@ export class WriteRouting {
     if (nowMs >= this.#checkAtMs) {
       this.#checkAtMs = Infinity;
       for (const write of this.#writes.all())
-        if (!this.#endsIfLate(write, nowMs)) this.#planCheck(write.writer);
+        if (!this.#expireIfLate(write, nowMs)) this.#scheduleExpiryCheck(write.writer);
     }
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
     // Drop batches whose writes have all ended, or a member that cannot apply entries would accumulate them without
@@ -291,11 +297,11 @@ export class WriteRouting {
     if (this.#queue.length > 0) node.wake();
   }
 
-  #planCheck({ deadlineMs, needsLeadership }: Writer): void {
+  #scheduleExpiryCheck({ deadlineMs, needsLeadership }: Writer): void {
     this.#checkAtMs = needsLeadership === true ? -Infinity : Math.min(this.#checkAtMs, deadlineMs);
   }
 
-  #endsIfLate(write: PendingWrite, nowMs: number): boolean {
+  #expireIfLate(write: PendingWrite, nowMs: number): boolean {
     const { deadlineMs, needsLeadership } = write.writer;
     const isDeposed = needsLeadership === true && this.#parts.node.status().role !== "leader";
     if (nowMs < deadlineMs && !isDeposed) return false;

@@ -2,7 +2,7 @@
 import { invalidArgument } from "../client-core/errors.ts";
 import type { Bytes, Keys, Lease } from "./types.ts";
 
-const LOWEST = Buffer.from([0]);
+const ZERO_BYTE = Buffer.from([0]);
 
 export interface Range {
   readonly key: Buffer;
@@ -10,7 +10,7 @@ export interface Range {
 }
 
 /** Returns a copy, because a write may be sent again after its caller has changed the bytes. */
-export function bytesOf(given: Bytes, what: string): Buffer {
+export function bytesArgument(given: Bytes, what: string): Buffer {
   if (given instanceof Uint8Array) return Buffer.from(given);
   if (typeof given !== "string")
     throw invalidArgument(`${what} must be a string or bytes, not ${typeof given}`);
@@ -20,24 +20,24 @@ export function bytesOf(given: Bytes, what: string): Buffer {
 }
 
 export function keyOf(key: Bytes): Buffer {
-  const bytes = bytesOf(key, "a key");
+  const bytes = bytesArgument(key, "a key");
   if (bytes.length === 0) throw invalidArgument("a key must not be empty");
   return bytes;
 }
 
-export function rangeOf(keys: Bytes | Keys): Range {
+export function rangeArgument(keys: Bytes | Keys): Range {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array) return { key: keyOf(keys) };
   if ((keys.key === undefined) === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
   if (keys.key !== undefined) return { key: keyOf(keys.key) };
-  const prefix = bytesOf(keys.prefix, "a prefix");
+  const prefix = bytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 0xff);
-  const end = last < 0 ? LOWEST : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
-  return { key: prefix.length === 0 ? LOWEST : prefix, range_end: end };
+  const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
+  return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
 }
 
 export function keyAfter(key: Uint8Array): Buffer {
-  return Buffer.concat([key, LOWEST]);
+  return Buffer.concat([key, ZERO_BYTE]);
 }
 
 /** Validates an optional integer argument. Returns 0 for undefined. */
@@ -59,18 +59,18 @@ export function leaseIdOf(lease: Lease | bigint | undefined): bigint {
 }
 
 /** Returns the built-in type, such as "Object", "Array", "Map" or "Promise". */
-export function kindOf(given: unknown): string {
+export function builtInTypeOf(given: unknown): string {
   return Object.prototype.toString.call(given).slice("[object ".length, -1);
 }
 
 /** Throws if the object has a property outside `names`, so that a misspelt `ttl` or `guard` is not silently ignored. */
-export function requireOnly(given: object, ...names: readonly string[]): void {
-  if (kindOf(given) !== "Object")
-    throw invalidArgument(`expected an object with ${names.join(", ")}, not ${kindOf(given)}`);
+export function requireKnownFields(given: object, ...names: readonly string[]): void {
+  if (builtInTypeOf(given) !== "Object")
+    throw invalidArgument(`expected an object with ${names.join(", ")}, not ${builtInTypeOf(given)}`);
   const unknown = Object.keys(given).find((name) => !names.includes(name));
   if (unknown !== undefined) throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
 
 export function requireOptions(options: object, ...names: readonly string[]): void {
-  requireOnly(options, ...names, "timeoutMs", "signal");
+  requireKnownFields(options, ...names, "timeoutMs", "signal");
 }

@@ -1,14 +1,14 @@
-import { bytesOf, keyOf, requireOptions } from "./arguments.ts";
+import { bytesArgument, keyOf, requireOptions } from "./arguments.ts";
 import { budgetOf, onAbort } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
-import { endable } from "./endable.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
+import { abortableGenerator } from "./endable.ts";
 import { KvError } from "../client-core/errors.ts";
-import { CLOSE_MS, Holdings } from "./holdings.ts";
+import { CLOSE_MS, ClientResources } from "./holdings.ts";
 import {
   acquire,
   acquireIfFree,
-  firstIn,
-  leaderOf,
+  readQueueHead,
+  electionLeaderOf,
   observe,
   requireName,
   type Contender,
@@ -16,19 +16,19 @@ import {
 } from "./locks.ts";
 import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
-import { Turns } from "./turns.ts";
+import { UpdateQueues } from "./turns.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
 import { BYTES, TEXT, jsonCodec } from "./values.ts";
 import { warn } from "./warning.ts";
 
-export function newClient(connection: Connection): Client {
-  const holdings = new Holdings(connection);
-  const { closing } = holdings;
-  const turns = new Turns();
+export function newClient(connection: FailoverConnection): Client {
+  const resources = new ClientResources(connection);
+  const { closing } = resources;
+  const updateQueues = new UpdateQueues();
 
   const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): Contender => {
     requireName(name);
-    return { connection, name, value, newLease: (budget) => holdings.newLease(ttl, budget) };
+    return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
   };
 
   /**
@@ -53,7 +53,7 @@ export function newClient(connection: Connection): Client {
 
   const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
     const contender = contenderOf(name, value, options);
-    const lock = await holdings.untilClosing(budgetOf(options, Infinity), (budget) =>
+    const lock = await resources.untilClosing(budgetOf(options, Infinity), (budget) =>
       acquire(contender, budget),
     );
     return forwardAborts(lock, options);
@@ -61,20 +61,20 @@ export function newClient(connection: Connection): Client {
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
     requireOptions(options, "ttl");
-    return holdings.keep(await waitForLock(name, value, options));
+    return resources.holdLock(await waitForLock(name, value, options));
   };
 
   // `close` accepts unknown options, because as an event listener it gets arguments such as "SIGTERM".
   const close = async (options?: CloseOptions): Promise<void> =>
-    holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
+    resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT, holdings, turns),
-    bytes: newStore(connection, BYTES, holdings, turns),
-    json: (schema) => newStore(connection, jsonCodec(schema), holdings, turns),
+    ...newStore(connection, TEXT, resources, updateQueues),
+    bytes: newStore(connection, BYTES, resources, updateQueues),
+    json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
       requireOptions(options, "ttl");
-      const lease = await holdings.newLease(options.ttl, connection.budgetOf(options));
+      const lease = await resources.newLease(options.ttl, connection.budgetOf(options));
       onAbort(lease.lost, () => warn(lease.lost.reason.message));
       return lease;
     },
@@ -85,8 +85,8 @@ export function newClient(connection: Connection): Client {
         {
           connection,
           key: keyOf(key),
-          value: bytesOf(value, "a value"),
-          newLease: (budget, current) => holdings.newLease(ttl, budget, current),
+          value: bytesArgument(value, "a value"),
+          newLease: (budget, current) => resources.newLease(ttl, budget, current),
         },
         connection.budgetOf(options),
       );
@@ -95,19 +95,24 @@ export function newClient(connection: Connection): Client {
     async tryLock(name, options = {}) {
       requireOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await holdings.untilClosing(connection.budgetOf(options), (budget) =>
+      const lock = await resources.untilClosing(connection.budgetOf(options), (budget) =>
         acquireIfFree(contender, budget),
       );
-      return lock && holdings.keep(forwardAborts(lock, options));
+      return lock && resources.holdLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       requireOptions(options, "ttl", "value");
-      return holdings.keepDuring(await waitForLock(name, options.value ?? "", options), work);
+      return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
-    leader: async (name, options = {}) => leaderOf((await firstIn(connection, name, options))[0]),
+    leader: async (name, options = {}) =>
+      electionLeaderOf((await readQueueHead(connection, name, options))[0]),
     observe: (name, options = {}) =>
-      endable(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
+      abortableGenerator(
+        options.signal,
+        (signal) => observe(connection, name, { ...options, signal }),
+        closing,
+      ),
     close,
     [Symbol.asyncDispose]: close,
   };

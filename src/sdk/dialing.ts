@@ -6,16 +6,16 @@ import { isIP, type Socket } from "node:net";
 import { checkServerIdentity, connect, createSecureContext, type SecureContext } from "node:tls";
 import * as grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
-import { bytesOf, requireOnly } from "./arguments.ts";
+import { bytesArgument, requireKnownFields } from "./arguments.ts";
 import { hostOf, SocketChannel } from "../client-core/channel.ts";
-import type { Dialing } from "../client-core/endpoint.ts";
+import type { DialSettings } from "../client-core/endpoint.ts";
 import { invalidArgument } from "../client-core/errors.ts";
 import type { ConnectOptions } from "./types.ts";
 
 type TlsOptions = NonNullable<ConnectOptions["tls"]>;
 
 /** Returns the dial settings, for plain text if `tls` is null. Throws KvError for invalid TLS options. */
-export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dial"> {
+export function dialSettingsFor(tls: TlsOptions | null): Pick<DialSettings, "grpc" | "dial"> {
   const context = tls === null ? null : contextOf(tls);
   return {
     grpc,
@@ -23,7 +23,7 @@ export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dia
       new SocketChannel(grpc, address, {
         lookUp,
         round,
-        secure: context === null ? null : (plain) => secured(plain, hostOf(address), context),
+        secure: context === null ? null : (plain) => startTls(plain, hostOf(address), context),
       }),
   };
 }
@@ -43,9 +43,9 @@ async function lookUp(host: string): Promise<readonly string[]> {
 }
 
 function contextOf(tls: TlsOptions): SecureContext {
-  requireOnly(tls, "ca", "cert", "key");
+  requireKnownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
-    const pem = tls[name] === undefined ? undefined : bytesOf(tls[name], `tls.${name}`);
+    const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);
     if (pem?.includes("-----BEGIN") === false)
       throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
     return pem;
@@ -60,7 +60,7 @@ function contextOf(tls: TlsOptions): SecureContext {
   }
 }
 
-async function secured(plain: Socket, host: string, secureContext: SecureContext): Promise<Socket> {
+async function startTls(plain: Socket, host: string, secureContext: SecureContext): Promise<Socket> {
   const socket = connect({
     socket: plain,
     secureContext,

@@ -1,18 +1,18 @@
-import { following } from "../client-core/budget.ts";
+import { linkedAbortController } from "../client-core/budget.ts";
 
 /**
  * Wraps the generator from `start`, so that `return()` and `throw()` first abort its signal. A plain generator queues
  * both behind a pending `next()`, which never settles if the watched key does not change. `closing` also aborts the
  * signal.
  */
-export function endable<Item>(
+export function abortableGenerator<Item>(
   signal: AbortSignal | undefined,
   start: (signal: AbortSignal) => AsyncGenerator<Item>,
   closing?: AbortSignal,
 ): AsyncGenerator<Item> {
   // The generator refuses an invalid signal when it is first read.
   if (signal !== undefined && typeof signal?.addEventListener !== "function") return start(signal);
-  const stop = following(signal, closing);
+  const stop = linkedAbortController(signal, closing);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = (): void => {

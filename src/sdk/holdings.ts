@@ -1,7 +1,13 @@
 /** The leases and locks of a client, and the order in which it gives them up when it closes. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { following, onAbort, sleep, within, type Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import {
+  linkedAbortController,
+  onAbort,
+  sleep,
+  withinBudget,
+  type TimeBudget,
+} from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError } from "../client-core/errors.ts";
 import { HeldLease } from "./lease.ts";
 import type { HeldLock } from "./locks.ts";
@@ -16,23 +22,23 @@ const RELEASE_MS = 250;
 export const CLOSE_MS = 5000;
 
 /** A running callback of `withLock`. */
-interface Work {
+interface LockCallback {
   /** The lease of the callback's lock, and the leases that the callback has created. */
   readonly leases: WeakSet<HeldLease>;
   /** Aborted when `close` no longer needs to wait for the callback. */
   readonly awaited: AbortController;
 }
 
-export class Holdings {
-  readonly #connection: Connection;
+export class ClientResources {
+  readonly #connection: FailoverConnection;
   readonly #closing = new AbortController();
-  readonly #renewed = new Set<HeldLease>();
+  readonly #renewedLeases = new Set<HeldLease>();
   /** Leases that are no longer renewed, but may not have expired yet. */
   readonly #expiring = new Set<HeldLease>();
-  readonly #locksWithoutWork = new WeakMap<HeldLease, HeldLock>();
-  readonly #works = new Set<Work>();
+  readonly #manualLocks = new WeakMap<HeldLease, HeldLock>();
+  readonly #lockCallbacks = new Set<LockCallback>();
   /** The `withLock` callbacks that enclose the running code. */
-  readonly #enclosing = new AsyncLocalStorage<readonly Work[]>();
+  readonly #enclosing = new AsyncLocalStorage<readonly LockCallback[]>();
   /**
    * The number of unfinished write operations. The connection cannot count them, because one operation can take several
    * calls.
@@ -43,7 +49,7 @@ export class Holdings {
   #closed: Promise<void> | null = null;
   #deadline: number | undefined;
 
-  constructor(connection: Connection) {
+  constructor(connection: FailoverConnection) {
     this.#connection = connection;
   }
 
@@ -53,8 +59,11 @@ export class Holdings {
   }
 
   /** Runs a call with a budget that also ends when `close` begins. */
-  async untilClosing<Result>(budget: Budget, call: (budget: Budget) => Promise<Result>): Promise<Result> {
-    const stop = following(budget.signal, this.closing);
+  async untilClosing<Result>(
+    budget: TimeBudget,
+    call: (budget: TimeBudget) => Promise<Result>,
+  ): Promise<Result> {
+    const stop = linkedAbortController(budget.signal, this.closing);
     try {
       return await call({ ...budget, signal: stop.signal });
     } finally {
@@ -78,15 +87,15 @@ export class Holdings {
 
   async newLease(
     ttl: number | undefined,
-    budget: Budget,
-    connection: Connection = this.#connection,
+    budget: TimeBudget,
+    connection: FailoverConnection = this.#connection,
   ): Promise<HeldLease> {
     const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
-    for (const work of this.#enclosingWorks()) work.leases.add(lease);
+    for (const work of this.#enclosingCallbacks()) work.leases.add(lease);
     for (const old of this.#expiring) if (old.remainingMs === 0) this.#expiring.delete(old);
-    this.#renewed.add(lease);
+    this.#renewedLeases.add(lease);
     onAbort(lease.signal, () => {
-      this.#renewed.delete(lease);
+      this.#renewedLeases.delete(lease);
       this.#expiring.add(lease);
     });
     onAbort(lease.disposed, () => this.#expiring.delete(lease));
@@ -98,9 +107,9 @@ export class Holdings {
    * Renews a lock until its signal aborts. The lease is then left to expire instead of being revoked, so that the
    * holder has time to stop.
    */
-  keep(lock: HeldLock): HeldLock {
+  holdLock(lock: HeldLock): HeldLock {
     this.closing.throwIfAborted();
-    this.#locksWithoutWork.set(lock.lease, lock);
+    this.#manualLocks.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (this.closing.aborted) return;
       if (lock.lost.aborted && !lock.released.aborted) warn(lock.lost.reason.message);
@@ -110,22 +119,22 @@ export class Holdings {
   }
 
   /** Keeps a lock until `run` has ended, and releases it. */
-  async keepDuring<Result>(
+  async holdLockDuring<Result>(
     lock: HeldLock,
     run: (lock: HeldLock) => Result | Promise<Result>,
   ): Promise<Result> {
     this.closing.throwIfAborted();
-    const work: Work = { leases: new WeakSet([lock.lease]), awaited: new AbortController() };
-    this.#works.add(work);
+    const work: LockCallback = { leases: new WeakSet([lock.lease]), awaited: new AbortController() };
+    this.#lockCallbacks.add(work);
     try {
-      const result = await this.#enclosing.run([...this.#enclosingWorks(), work], run, lock);
-      lock.lease.checkTime();
+      const result = await this.#enclosing.run([...this.#enclosingCallbacks(), work], run, lock);
+      lock.lease.checkExpiry();
       lock.lost.throwIfAborted();
       return result;
     } finally {
-      this.#works.delete(work);
+      this.#lockCallbacks.delete(work);
       // On Node.js 20, an enabled AsyncLocalStorage slows down every promise of the process.
-      if (this.#works.size === 0) this.#enclosing.disable();
+      if (this.#lockCallbacks.size === 0) this.#enclosing.disable();
       work.awaited.abort();
       await lock.release();
     }
@@ -137,16 +146,16 @@ export class Holdings {
     // A `withLock` callback that awaits `close` without a deadline would deadlock, so the wait for it is limited. The
     // wait is not skipped, because the caller may only be a signal handler that the callback has installed.
     if (this.#deadline === Infinity)
-      for (const { awaited } of this.#enclosingWorks())
+      for (const { awaited } of this.#enclosingCallbacks())
         void sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
-    this.#closed ??= this.#giveUp(deadline);
+    this.#closed ??= this.#releaseAll(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
   }
 
-  async #giveUp(deadline: number): Promise<void> {
-    const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
-    const locks = this.#livingLeases().flatMap((lease) => this.#locksWithoutWork.get(lease)?.released ?? []);
+  async #releaseAll(deadline: number): Promise<void> {
+    const works = Array.from(this.#lockCallbacks, ({ awaited }) => awaited.signal);
+    const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS)),
@@ -154,7 +163,7 @@ export class Holdings {
     this.#refusesWrites = true;
     if (this.#openWrites > 0) await allAborted([this.#writesEnded.signal], deadline);
     await this.#connection.finishWrites({ deadline });
-    const running = [...this.#works];
+    const running = [...this.#lockCallbacks];
     for (const { awaited } of running) awaited.abort();
     // The leases of a callback that still runs are left to expire. Revoking them would let a second holder start at
     // once.
@@ -164,16 +173,16 @@ export class Holdings {
   }
 
   #livingLeases(): readonly HeldLease[] {
-    return [...this.#renewed, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
+    return [...this.#renewedLeases, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
   }
 
-  #enclosingWorks(): readonly Work[] {
-    return (this.#enclosing.getStore() ?? []).filter((work) => this.#works.has(work));
+  #enclosingCallbacks(): readonly LockCallback[] {
+    return (this.#enclosing.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
   }
 }
 
 /** Resolves when all signals are aborted, or at the deadline. */
 async function allAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
   const aborts = signals.map((signal) => new Promise<void>((resolve) => onAbort(signal, resolve)));
-  await within(Promise.all(aborts), { deadline });
+  await withinBudget(Promise.all(aborts), { deadline });
 }

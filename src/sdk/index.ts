@@ -1,9 +1,9 @@
 /** The module "raftkv": a client of RaftKV and of etcd, for Bun and Node.js 20. docs/clients.md is its reference. */
 import { requireOptions } from "./arguments.ts";
-import { within } from "../client-core/budget.ts";
+import { withinBudget } from "../client-core/budget.ts";
 import { newClient } from "./client.ts";
-import { Connection } from "../client-core/connection.ts";
-import { dialingWith } from "./dialing.ts";
+import { FailoverConnection } from "../client-core/connection.ts";
+import { dialSettingsFor } from "./dialing.ts";
 import { KvError, hasCode, invalidArgument } from "../client-core/errors.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import type { Client, ConnectOptions } from "./types.ts";
@@ -25,8 +25,8 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   const addresses = parsed.map(({ address }) => address);
   const tlsFailures = new Map<string, KvError>();
   let isConnecting = true;
-  const connection: Connection = new Connection({
-    ...dialingWith(isTls ? (tls ?? {}) : null),
+  const connection: FailoverConnection = new FailoverConnection({
+    ...dialSettingsFor(isTls ? (tls ?? {}) : null),
     addresses,
     onTlsFailure(address, error) {
       tlsFailures.set(address, error);
@@ -39,10 +39,10 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   });
   try {
     const budget = connection.budgetOf(options);
-    await within(connection.logIn(), { ...budget, deadline: Infinity });
+    await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
-    await within(connection.requireOneCluster(), budget);
+    await withinBudget(connection.requireOneCluster(), budget);
     return newClient(connection);
   } catch (error) {
     connection.close();

@@ -1,26 +1,26 @@
 import type { LeaseGrantResponse } from "../../proto/etcd/rpc.ts";
 import { integerOf, requireOptions } from "./arguments.ts";
-import { following, leftMs, sleep, type Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import { linkedAbortController, leftMs, sleep, type TimeBudget } from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import type { CallOptions, Lease } from "./types.ts";
 
 const DEFAULT_TTL_SECONDS = 15;
 /** How often a lease is renewed per TTL. */
-const RENEWALS = 6;
+const RENEWALS_PER_TTL = 6;
 /**
  * The fraction of the TTL for which a lease counts as held. The rest lets its holder stop, and covers clock drift.
  * Example: a lease of 15 s is renewed every 2.5 s. After 10 s without a renewal its signal aborts, 5 s before it can
  * expire.
  */
-const TRUSTED = 2 / 3;
+const TRUSTED_TTL_FRACTION = 2 / 3;
 
 /** Grants a lease. Rejects with KvError, but never with "unknownOutcome": a lease whose id is lost has no keys, and expires. */
-export async function grant(
-  connection: Connection,
+export async function requestLease(
+  connection: FailoverConnection,
   ttl: number,
-  budget: Budget,
+  budget: TimeBudget,
 ): Promise<LeaseGrantResponse> {
   try {
     return await connection.write(RPCS.grant, { TTL: integerOf(ttl, "ttl") }, budget);
@@ -32,7 +32,7 @@ export async function grant(
 export class HeldLease implements Lease {
   readonly id: bigint;
   readonly signal: AbortSignal;
-  readonly #connection: Connection;
+  readonly #connection: FailoverConnection;
   readonly #ended: AbortController;
   readonly #disposed = new AbortController();
   readonly #lost = new AbortController();
@@ -44,22 +44,26 @@ export class HeldLease implements Lease {
   #timer: ReturnType<typeof setTimeout> | undefined;
   #disposing: Promise<void> | null = null;
 
-  private constructor(connection: Connection, { ID, TTL }: LeaseGrantResponse, sentMs: number) {
+  private constructor(connection: FailoverConnection, { ID, TTL }: LeaseGrantResponse, sentMs: number) {
     this.#connection = connection;
-    this.#ended = following(connection.closed);
+    this.#ended = linkedAbortController(connection.closed);
     this.signal = this.#ended.signal;
     [this.id, this.#ttlMs, this.#renewedMs] = [ID, Number(TTL) * 1000, sentMs];
-    this.checkTime();
+    this.checkExpiry();
     void this.#keepRenewing();
   }
 
-  static async grant(connection: Connection, ttl: number | undefined, budget: Budget): Promise<HeldLease> {
+  static async grant(
+    connection: FailoverConnection,
+    ttl: number | undefined,
+    budget: TimeBudget,
+  ): Promise<HeldLease> {
     for (;;) {
       const sentMs = performance.now();
-      const granted = await grant(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
+      const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
       // A grant that was delayed, as by a failover, leaves too little time to renew. That lease is left to expire, and
       // a new one is granted.
-      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * TRUSTED) / 2)
+      if (performance.now() - sentMs < (Number(granted.TTL) * 1000 * TRUSTED_TTL_FRACTION) / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
@@ -92,11 +96,11 @@ export class HeldLease implements Lease {
    * Aborts `signal` if the last renewal is too old. Callers also check directly, because after a process pause they may
    * run before the timer.
    */
-  checkTime(): void {
+  checkExpiry(): void {
     clearTimeout(this.#timer);
-    const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED * this.#ttlMs });
+    const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED_TTL_FRACTION * this.#ttlMs });
     if (trustedMs === 0) this.#lose("could not be renewed in time");
-    else if (!this.signal.aborted) this.#timer = setTimeout(() => this.checkTime(), trustedMs).unref();
+    else if (!this.signal.aborted) this.#timer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
   }
 
   async revoke(options: CallOptions = {}): Promise<void> {
@@ -126,8 +130,8 @@ export class HeldLease implements Lease {
 
   async #keepRenewing(): Promise<void> {
     const { signal } = this;
-    for (let sentMs = this.#renewedMs; !signal.aborted; this.checkTime()) {
-      await sleep(sentMs + this.#ttlMs / RENEWALS - performance.now(), { signal });
+    for (let sentMs = this.#renewedMs; !signal.aborted; this.checkExpiry()) {
+      await sleep(sentMs + this.#ttlMs / RENEWALS_PER_TTL - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
       try {

@@ -6,23 +6,31 @@
  * A's key, and C watches B's. If B gives up, C reads the queue again and watches A's key.
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
-import { bytesOf, keyOf, rangeOf, requireOptions, type Range } from "./arguments.ts";
-import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import { bytesArgument, keyOf, rangeArgument, requireOptions, type Range } from "./arguments.ts";
+import {
+  abortError,
+  linkedAbortController,
+  leftMs,
+  onAbort,
+  sleep,
+  withinBudget,
+  type TimeBudget,
+} from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode, invalidArgument } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
-import { RPCS, revisionOf } from "../client-core/rpcs.ts";
-import { transact } from "./transaction.ts";
+import { RPCS, responseRevision } from "../client-core/rpcs.ts";
+import { sendGuardedTxn } from "./transaction.ts";
 import type { CallOptions, Guard, Leader, Lock } from "./types.ts";
-import { Watch, falseIfPassing } from "./watch.ts";
+import { ResumingWatch, falseIfTransient } from "./watch.ts";
 
 const RETRY_MS = 100;
 
 export interface Contender {
-  readonly connection: Connection;
+  readonly connection: FailoverConnection;
   readonly name: string;
   readonly value: string;
-  readonly newLease: (budget: Budget) => Promise<HeldLease>;
+  readonly newLease: (budget: TimeBudget) => Promise<HeldLease>;
 }
 
 export interface HeldLock extends Lock {
@@ -36,15 +44,15 @@ export interface HeldLock extends Lock {
 }
 
 /** The guard of an acquired lock, and a revision at which its key was first in the queue. */
-type Turn = readonly [Guard, number];
+type Acquisition = readonly [Guard, number];
 
 /** Waits for the lock. A contender that loses its lease while it waits queues again. Rejects with KvError. */
-export function acquire(contender: Contender, budget: Budget): Promise<HeldLock> {
+export function acquire(contender: Contender, budget: TimeBudget): Promise<HeldLock> {
   return acquireBy(waitForTurn, contender, budget);
 }
 
 /** Acquires the lock without waiting. Resolves to undefined if another contender holds it. Rejects with KvError. */
-export async function acquireIfFree(contender: Contender, budget: Budget): Promise<HeldLock | undefined> {
+export async function acquireIfFree(contender: Contender, budget: TimeBudget): Promise<HeldLock | undefined> {
   // With this read, polling a held lock costs no writes.
   const { kvs } = await contender.connection.read(
     RPCS.range,
@@ -53,7 +61,7 @@ export async function acquireIfFree(contender: Contender, budget: Budget): Promi
   );
   if (kvs.length > 0) return undefined;
   try {
-    return await acquireBy(takeFreeTurn, contender, budget);
+    return await acquireBy(joinEmptyQueue, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict")) return undefined;
     throw error;
@@ -63,23 +71,23 @@ export async function acquireIfFree(contender: Contender, budget: Budget): Promi
 async function acquireBy(
   takeTurn: typeof waitForTurn,
   contender: Contender,
-  budget: Budget,
+  budget: TimeBudget,
 ): Promise<HeldLock> {
   const { connection, name } = contender;
   const queue = queueOf(name);
   for (let isFirst = true; ; isFirst = false) {
-    const lease = await contender.newLease(stepOf(connection, budget)).catch((error: unknown) => {
+    const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error: unknown) => {
       if (isFirst || leftMs(budget) <= RETRY_MS) throw error;
-      return falseIfPassing(error);
+      return falseIfTransient(error);
     });
     if (lease === false) continue;
-    const waiting = following(budget.signal, lease.signal);
+    const waiting = linkedAbortController(budget.signal, lease.signal);
     try {
       const [guard, revision] = await takeTurn(contender, queue, lease, {
         ...budget,
         signal: waiting.signal,
       });
-      lease.checkTime();
+      lease.checkExpiry();
       waiting.signal.throwIfAborted();
       return hold(connection, lease, guard, revision);
     } catch (error) {
@@ -96,39 +104,39 @@ async function acquireBy(
 }
 
 /** Joins only an empty queue, so a contender that fails is never taken for a holder. Otherwise rejects with "conflict". */
-async function takeFreeTurn(
+async function joinEmptyQueue(
   { connection, name, value }: Contender,
   queue: Range,
   lease: HeldLease,
-  budget: Budget,
-): Promise<Turn> {
-  const key = keyIn(name, lease);
+  budget: TimeBudget,
+): Promise<Acquisition> {
+  const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 } as const;
   const request = {
     compare: [isEmpty],
-    success: [{ request_put: { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id } }],
+    success: [{ request_put: { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id } }],
     failure: [{ request_range: { key: keyOf(key) } }],
   };
   // The transaction is retried like a read, even with etcd: a second attempt finds the key that the first has put.
-  const response = await connection.read(RPCS.txn, request, stepOf(connection, budget));
+  const response = await connection.read(RPCS.txn, request, callBudgetOf(connection, budget));
   const created = response.succeeded
-    ? revisionOf(response)
+    ? responseRevision(response)
     : response.responses[0]?.response_range?.kvs[0]?.create_revision;
   if (created === undefined) throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
-  return [{ key, fencingToken: Number(created) }, revisionOf(response)];
+  return [{ key, fencingToken: Number(created) }, responseRevision(response)];
 }
 
 async function waitForTurn(
   { connection, name, value }: Contender,
   queue: Range,
   lease: HeldLease,
-  budget: Budget,
-): Promise<Turn> {
-  const key = keyIn(name, lease);
-  const put = { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id };
+  budget: TimeBudget,
+): Promise<Acquisition> {
+  const key = contenderKey(name, lease);
+  const put = { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
-    fencingToken: revisionOf(await connection.write(RPCS.put, put, stepOf(connection, budget))),
+    fencingToken: responseRevision(await connection.write(RPCS.put, put, callBudgetOf(connection, budget))),
   };
   const before = {
     ...queue,
@@ -138,21 +146,24 @@ async function waitForTurn(
     limit: 1,
   } as const;
   for (;;) {
-    const response = await transact(
+    const response = await sendGuardedTxn(
       connection,
       { success: [{ request_range: before }] },
       guard,
-      stepOf(connection, budget),
+      callBudgetOf(connection, budget),
     );
     const ahead = response.responses[0]?.response_range?.kvs[0];
-    if (ahead === undefined) return [guard, revisionOf(response)];
-    await within(nextChange(connection, { key: ahead.key }, revisionOf(response), budget.signal), budget);
+    if (ahead === undefined) return [guard, responseRevision(response)];
+    await withinBudget(
+      nextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal),
+      budget,
+    );
     if (leftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
 }
 
-function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: number): HeldLock {
+function hold(connection: FailoverConnection, lease: HeldLease, guard: Guard, revision: number): HeldLock {
   const held = new AbortController();
   const { signal } = held;
   const lose = (cause: Error): void =>
@@ -167,10 +178,10 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
   const watchKey = async (): Promise<void> => {
     for (let checked = revision; !signal.aborted;) {
       await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
-      const response = await transact(connection, {}, guard, connection.budgetOf({ signal })).catch(
-        falseIfPassing,
+      const response = await sendGuardedTxn(connection, {}, guard, connection.budgetOf({ signal })).catch(
+        falseIfTransient,
       );
-      if (response !== false) checked = revisionOf(response);
+      if (response !== false) checked = responseRevision(response);
     }
   };
   watchKey().catch(lose);
@@ -179,7 +190,7 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
     released.abort();
     return lease[Symbol.asyncDispose]();
   };
-  const stop = following(signal);
+  const stop = linkedAbortController(signal);
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
@@ -194,8 +205,8 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
 }
 
 /** Resolves to the oldest key of a queue, and to the revision at which it was read. */
-export async function firstIn(
-  connection: Connection,
+export async function readQueueHead(
+  connection: FailoverConnection,
   name: string,
   options: CallOptions,
 ): Promise<readonly [KeyValue | undefined, number]> {
@@ -203,25 +214,25 @@ export async function firstIn(
   requireOptions(options);
   const request = { ...queueOf(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 } as const;
   const response = await connection.read(RPCS.range, request, connection.budgetOf(options));
-  return [response.kvs[0], revisionOf(response)];
+  return [response.kvs[0], responseRevision(response)];
 }
 
-export function leaderOf(first: KeyValue | undefined): Leader | undefined {
+export function electionLeaderOf(first: KeyValue | undefined): Leader | undefined {
   return first && { value: first.value.toString(), fencingToken: Number(first.create_revision) };
 }
 
 export async function* observe(
-  connection: Connection,
+  connection: FailoverConnection,
   name: string,
   options: CallOptions,
 ): AsyncGenerator<Leader | undefined> {
   /** The mod revision of the leader that was yielded last; undefined for no leader, and null before the first yield. */
-  let told: bigint | undefined | null = null;
+  let yieldedRevision: bigint | undefined | null = null;
   for (;;) {
     try {
-      const [first, revision] = await firstIn(connection, name, options);
-      if (first?.mod_revision !== told) yield leaderOf(first);
-      told = first?.mod_revision;
+      const [first, revision] = await readQueueHead(connection, name, options);
+      if (first?.mod_revision !== yieldedRevision) yield electionLeaderOf(first);
+      yieldedRevision = first?.mod_revision;
       await nextChange(
         connection,
         first === undefined ? queueOf(name) : { key: first.key },
@@ -230,23 +241,23 @@ export async function* observe(
       );
     } catch (error) {
       if (options.signal?.aborted === true || connection.closed.aborted) return;
-      if (told === null) throw error;
-      falseIfPassing(error);
+      if (yieldedRevision === null) throw error;
+      falseIfTransient(error);
     }
   }
 }
 
 /** Resolves when the keys may have changed after a revision, or when the signal is aborted. */
 export async function nextChange(
-  connection: Connection,
+  connection: FailoverConnection,
   range: Range,
   after: number,
   signal: AbortSignal | undefined,
 ): Promise<void> {
   try {
-    for await (const _ of new Watch(connection, range, { fromRevision: after + 1, signal })) return;
+    for await (const _ of new ResumingWatch(connection, range, { fromRevision: after + 1, signal })) return;
   } catch (error) {
-    if (!hasCode(error, "compacted")) falseIfPassing(error);
+    if (!hasCode(error, "compacted")) falseIfTransient(error);
   }
 }
 
@@ -255,15 +266,15 @@ export function requireName(name: string): void {
     throw invalidArgument("the name of a lock or an election must be a string that is not empty");
 }
 
-function keyIn(name: string, lease: HeldLease): string {
+function contenderKey(name: string, lease: HeldLease): string {
   return `${name}/${lease.id.toString(16)}`;
 }
 
 function queueOf(name: string): Range {
-  return rangeOf({ prefix: `${name}/` });
+  return rangeArgument({ prefix: `${name}/` });
 }
 
 /** Returns the budget of one call during a wait. */
-function stepOf(connection: Connection, { deadline, signal }: Budget): Budget {
+function callBudgetOf(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
   return { deadline: Math.min(deadline, connection.budgetOf().deadline), signal };
 }

@@ -1,21 +1,21 @@
 /** A key that exists for as long as its process runs and reaches the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { following, onAbort, sleep, type Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import { linkedAbortController, onAbort, sleep, type TimeBudget } from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import type { HeldLease } from "./lease.ts";
 import { nextChange } from "./locks.ts";
-import { RPCS, revisionOf } from "../client-core/rpcs.ts";
+import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import type { Registration } from "./types.ts";
 import { warn } from "./warning.ts";
 
 const RETRY: Backoff = { firstMs: 50, maxMs: 2000 };
 
 interface Registrant {
-  readonly connection: Connection;
+  readonly connection: FailoverConnection;
   readonly key: Buffer;
   readonly value: Buffer;
-  readonly newLease: (budget: Budget, connection: Connection) => Promise<HeldLease>;
+  readonly newLease: (budget: TimeBudget, connection: FailoverConnection) => Promise<HeldLease>;
 }
 
 export class HeldRegistration implements Registration {
@@ -25,8 +25,8 @@ export class HeldRegistration implements Registration {
   readonly #leases = new Map<bigint, HeldLease>();
   #lease: HeldLease;
   /** The lease that the key had when it was last read. */
-  #owner: bigint | undefined;
-  #connection: Connection;
+  #keyLeaseId: bigint | undefined;
+  #connection: FailoverConnection;
   /**
    * Whether to overwrite the key even if it has a foreign lease. A restored backup can hold the key of a process that
    * is long gone.
@@ -38,9 +38,9 @@ export class HeldRegistration implements Registration {
   private constructor(registrant: Registrant, lease: HeldLease) {
     this.#registrant = registrant;
     this.#connection = registrant.connection;
-    this.#ended = following(registrant.connection.closed);
+    this.#ended = linkedAbortController(registrant.connection.closed);
     this.#lease = lease;
-    this.#owner = lease.id;
+    this.#keyLeaseId = lease.id;
     this.#leases.set(lease.id, lease);
     void this.#keepRegistered().catch((error: KvError) => {
       if (error.code !== "closed") this.#warn(`has ended: ${error.message}`);
@@ -49,7 +49,7 @@ export class HeldRegistration implements Registration {
   }
 
   /** Replaces the key if it exists: a restarted process must not wait for the lease of its predecessor. Rejects with KvError. */
-  static async register(registrant: Registrant, budget: Budget): Promise<HeldRegistration> {
+  static async register(registrant: Registrant, budget: TimeBudget): Promise<HeldRegistration> {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
       const lease = await newLease(budget, connection);
@@ -69,8 +69,8 @@ export class HeldRegistration implements Registration {
   }
 
   get isRegistered(): boolean {
-    this.#lease.checkTime();
-    return this.#owner === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
+    this.#lease.checkExpiry();
+    return this.#keyLeaseId === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
   }
 
   get signal(): AbortSignal {
@@ -99,7 +99,7 @@ export class HeldRegistration implements Registration {
     for (let failures = 0; ;) {
       signal.throwIfAborted();
       const { replaced } = this.#connection;
-      const attempt = following(signal, replaced);
+      const attempt = linkedAbortController(signal, replaced);
       const forget = onAbort(replaced, () => this.#lease.stopRenewing());
       try {
         if (this.#lease.signal.aborted) {
@@ -128,7 +128,7 @@ export class HeldRegistration implements Registration {
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
     // The key is not reclaimed if another process had already taken it over.
-    this.#reclaims ||= this.#owner === undefined || this.#leases.has(this.#owner);
+    this.#reclaims ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
   }
 
   #warn(what: string): void {
@@ -147,8 +147,9 @@ export class HeldRegistration implements Registration {
     const budget = connection.budgetOf({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
-    this.#owner = stored?.lease;
-    for (const id of this.#leases.keys()) if (id !== lease.id && id !== this.#owner) this.#leases.delete(id);
+    this.#keyLeaseId = stored?.lease;
+    for (const id of this.#leases.keys())
+      if (id !== lease.id && id !== this.#keyLeaseId) this.#leases.delete(id);
     if (
       stored === undefined ||
       (stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease)))
@@ -159,7 +160,7 @@ export class HeldRegistration implements Registration {
     } else {
       this.#reclaims = false;
       this.#warning = undefined;
-      await nextChange(connection, { key }, revisionOf(response), lease.signal);
+      await nextChange(connection, { key }, responseRevision(response), lease.signal);
     }
   }
 }

@@ -1,34 +1,34 @@
 import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
-import type { Connection } from "../client-core/connection.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
-import type { Holdings } from "./holdings.ts";
-import { grant } from "./lease.ts";
+import type { ClientResources } from "./holdings.ts";
+import { requestLease } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
-import { count, listEntries, listKeys } from "./reading/lists.ts";
+import { count, listEntries, listKeyNames } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
-import { RPCS, revisionOf } from "../client-core/rpcs.ts";
-import { transact, transactionRequest } from "./transaction.ts";
-import type { Turns } from "./turns.ts";
+import { RPCS, responseRevision } from "../client-core/rpcs.ts";
+import { sendGuardedTxn, transactionRequest } from "./transaction.ts";
+import type { UpdateQueues } from "./turns.ts";
 import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
-import { entryOf, type Codec } from "./values.ts";
+import { decodeKeyValue, type Codec } from "./values.ts";
 
 /**
  * Returns the key-value methods for one codec. Watches end as soon as `close` begins, because `close` may wait for
  * their consumer.
  */
 export function newStore<Value, Input>(
-  connection: Connection,
+  connection: FailoverConnection,
   codec: Codec<Value, Input>,
-  holdings: Holdings,
-  turns: Turns,
+  resources: ClientResources,
+  updateQueues: UpdateQueues,
 ): Store<Value, Input> {
   const store: Store<Value, Input> = {
     async get(key, options = {}) {
       requireOptions(options, "revision");
       const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
       const [kv] = (await connection.read(RPCS.range, request, connection.budgetOf(options))).kvs;
-      return kv && entryOf(kv, codec);
+      return kv && decodeKeyValue(kv, codec);
     },
 
     async put(key, value, options = {}) {
@@ -37,42 +37,42 @@ export function newStore<Value, Input>(
       if (ttl !== undefined && lease !== undefined) throw invalidArgument("give either ttl or lease");
       const budget = connection.budgetOf(options);
       const put = { key: keyOf(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
-      if (ttl !== undefined) put.lease = (await grant(connection, ttl, budget)).ID;
+      if (ttl !== undefined) put.lease = (await requestLease(connection, ttl, budget)).ID;
       const written =
         guard === undefined
           ? connection.write(RPCS.put, put, budget)
-          : transact(connection, { success: [{ request_put: put }] }, guard, budget);
-      return { revision: revisionOf(await written) };
+          : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
+      return { revision: responseRevision(await written) };
     },
 
     async delete(keys, options = {}) {
       requireOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await transact(connection, request, options.guard, connection.budgetOf(options));
+      const response = await sendGuardedTxn(connection, request, options.guard, connection.budgetOf(options));
       return {
-        revision: revisionOf(response),
+        revision: responseRevision(response),
         deleted: Number(response.responses[0]?.response_delete_range?.deleted),
       };
     },
 
-    update: newUpdate(connection, codec, turns),
+    update: newUpdate(connection, codec, updateQueues),
 
     async transaction(transaction, options = {}) {
       requireOptions(options, "guard");
       const budget = connection.budgetOf(options);
-      const response = await transact(
+      const response = await sendGuardedTxn(
         connection,
         await transactionRequest(transaction, codec),
         options.guard,
         budget,
       );
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
-      const entries = await Promise.all(kvs.map((kv) => kv && entryOf(kv, codec))).catch(
+      const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch(
         (error: KvError) => error,
       );
       return {
         succeeded: response.succeeded,
-        revision: revisionOf(response),
+        revision: responseRevision(response),
         // The transaction has taken effect, so an invalid value must not make it reject.
         get results() {
           if (entries instanceof KvError) throw entries;
@@ -82,17 +82,17 @@ export function newStore<Value, Input>(
     },
 
     list: (options) => listEntries(connection, options, codec),
-    keys: (options) => listKeys(connection, options),
+    keys: (options) => listKeyNames(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, holdings.closing),
+    watch: (options) => watch(connection, options, codec, resources.closing),
     history: (options) => history(connection, options, codec),
   };
   return {
     ...store,
-    put: holdings.awaitedAtClose(store.put),
-    delete: holdings.awaitedAtClose(store.delete),
-    update: holdings.awaitedAtClose(store.update),
-    transaction: holdings.awaitedAtClose(store.transaction),
+    put: resources.awaitedAtClose(store.put),
+    delete: resources.awaitedAtClose(store.delete),
+    update: resources.awaitedAtClose(store.update),
+    transaction: resources.awaitedAtClose(store.transaction),
   };
 }

@@ -1,15 +1,15 @@
 /** Builds etcd's transactions, and guards them by a lock. */
 import type { Compare, RequestOp, TxnRequest, TxnResponse } from "../../proto/etcd/rpc.ts";
-import { integerOf, keyOf, leaseIdOf, rangeOf, requireOnly } from "./arguments.ts";
-import type { Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import { integerOf, keyOf, leaseIdOf, rangeArgument, requireKnownFields } from "./arguments.ts";
+import type { TimeBudget } from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
-import { RPCS, type Sent } from "../client-core/rpcs.ts";
+import { RPCS, type RequestFields } from "../client-core/rpcs.ts";
 import type { Condition, Guard, Operation, Transaction } from "./types.ts";
 import type { Codec } from "./values.ts";
 
 const RELATIONS = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" } as const;
-const NUMBERS = [
+const NUMERIC_TARGETS = [
   ["version", "VERSION", "version"],
   ["createRevision", "CREATE", "create_revision"],
   ["modRevision", "MOD", "mod_revision"],
@@ -18,9 +18,9 @@ const NUMBERS = [
 export async function transactionRequest<Input>(
   transaction: Transaction<Input>,
   codec: Codec<unknown, Input>,
-): Promise<Sent<TxnRequest>> {
-  requireOnly(transaction, "compare", "success", "failure");
-  const requestsOf = (all: readonly Operation<Input>[] = []): Promise<Sent<RequestOp>[]> =>
+): Promise<RequestFields<TxnRequest>> {
+  requireKnownFields(transaction, "compare", "success", "failure");
+  const requestsOf = (all: readonly Operation<Input>[] = []): Promise<RequestFields<RequestOp>[]> =>
     Promise.all(all.map((each) => requestOf(each, codec)));
   const comparisons = Promise.all((transaction.compare ?? []).map((each) => comparisonsOf(each, codec)));
   const [compare, success, failure] = await Promise.all([
@@ -32,13 +32,13 @@ export async function transactionRequest<Input>(
 }
 
 /** Runs a transaction. Rejects with KvError, whose code is "lockLost" if the lock of `guard` is no longer held. */
-export async function transact(
-  connection: Connection,
-  request: Sent<TxnRequest>,
+export async function sendGuardedTxn(
+  connection: FailoverConnection,
+  request: RequestFields<TxnRequest>,
   guard: Guard | undefined,
-  budget: Budget,
+  budget: TimeBudget,
 ): Promise<TxnResponse> {
-  const send = (sent: Sent<TxnRequest>): Promise<TxnResponse> =>
+  const send = (sent: RequestFields<TxnRequest>): Promise<TxnResponse> =>
     connection[onlyReads(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined) return send(request);
   if (typeof guard?.key !== "string" || integerOf(guard.fencingToken, "fencingToken") === 0)
@@ -51,20 +51,20 @@ export async function transact(
   return { ...response, header };
 }
 
-export function onlyReads({ success = [], failure = [] }: Sent<TxnRequest>): boolean {
+export function onlyReads({ success = [], failure = [] }: RequestFields<TxnRequest>): boolean {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
 
 async function comparisonsOf<Input>(
   condition: Condition<Input>,
   codec: Codec<unknown, Input>,
-): Promise<readonly Sent<Compare>[]> {
-  requireOnly(condition, "key", "is", "value", ...NUMBERS.map(([name]) => name));
+): Promise<readonly RequestFields<Compare>[]> {
+  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_TARGETS.map(([name]) => name));
   const [key, result] = [keyOf(condition.key), RELATIONS[condition.is ?? "="]];
   if (result === undefined) throw invalidArgument(`is must be one of ${Object.keys(RELATIONS).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMBERS.flatMap(([name, target, field]): Sent<Compare>[] =>
+  const all = NUMERIC_TARGETS.flatMap(([name, target, field]): RequestFields<Compare>[] =>
     name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : [],
   );
   if ("value" in condition)
@@ -77,9 +77,9 @@ async function comparisonsOf<Input>(
 async function requestOf<Input>(
   operation: Operation<Input>,
   codec: Codec<unknown, Input>,
-): Promise<Sent<RequestOp>> {
+): Promise<RequestFields<RequestOp>> {
   if ("put" in operation) {
-    requireOnly(operation, "put", "value", "lease");
+    requireKnownFields(operation, "put", "value", "lease");
     return {
       request_put: {
         key: keyOf(operation.put),
@@ -93,6 +93,6 @@ async function requestOf<Input>(
   if (Object.keys(operation).length > 1 || !("delete" in operation))
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
-  if (typeof keys === "object" && !(keys instanceof Uint8Array)) requireOnly(keys, "key", "prefix");
-  return { request_delete_range: rangeOf(keys) };
+  if (typeof keys === "object" && !(keys instanceof Uint8Array)) requireKnownFields(keys, "key", "prefix");
+  return { request_delete_range: rangeArgument(keys) };
 }

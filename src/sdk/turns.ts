@@ -6,26 +6,26 @@
  * update started inside the callback of another one uses separate queues, one level deeper.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { within, type Budget } from "../client-core/budget.ts";
+import { withinBudget, type TimeBudget } from "../client-core/budget.ts";
 
 /**
  * How long an update's callback may block the updates of other views (`kv`, `kv.bytes`, `kv.json()`). The callback may
  * be awaiting one of them, which would deadlock. The limit leaves time for a retry.
  */
-const MAX_FUNCTION_MS = 2500;
+const MAX_CALLBACK_MS = 2500;
 
 /** Runs the user's callback of an update. */
 type CallFunction = <Result>(change: () => Result | Promise<Result>) => Promise<Result>;
 
-interface Turn {
+interface QueuedUpdate {
   readonly depth: number;
 }
 
-export class Turns {
+export class UpdateQueues {
   /** For each queue, a promise that resolves when its last update has finished. */
-  readonly #ends = new Map<string, Promise<unknown>>();
-  readonly #open = new Set<Turn>();
-  readonly #enclosing = new AsyncLocalStorage<Turn>();
+  readonly #queueTails = new Map<string, Promise<unknown>>();
+  readonly #open = new Set<QueuedUpdate>();
+  readonly #enclosing = new AsyncLocalStorage<QueuedUpdate>();
   #views = 0;
 
   /**
@@ -37,10 +37,10 @@ export class Turns {
   }
 
   /** Runs `update` once it is first in the queues of all its keys, or when the budget has ended. */
-  async take<Result>(
+  async runQueued<Result>(
     view: number,
     keys: readonly string[],
-    budget: Budget,
+    budget: TimeBudget,
     update: (call: CallFunction) => Promise<Result>,
   ): Promise<Result> {
     const outer = this.#enclosing.getStore();
@@ -50,9 +50,9 @@ export class Turns {
     let overdue: ReturnType<typeof setTimeout> | undefined;
     this.#open.add(turn);
     try {
-      await within(Promise.all([inClient.earlier, inView.earlier]), budget);
+      await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_FUNCTION_MS).unref();
+        overdue = setTimeout(inClient.leave, MAX_CALLBACK_MS).unref();
         const result = await this.#enclosing.run(turn, change);
         clearTimeout(overdue);
         return result;
@@ -68,15 +68,15 @@ export class Turns {
   }
 
   #enqueue(queues: readonly string[]): { readonly earlier: Promise<unknown>; readonly leave: () => void } {
-    const earlier = Promise.all(queues.map((queue) => this.#ends.get(queue)));
+    const earlier = Promise.all(queues.map((queue) => this.#queueTails.get(queue)));
     let resolveLeft: (() => void) | undefined;
     const left = new Promise<void>((resolve) => (resolveLeft = resolve));
     for (const queue of queues) {
       // An update that gives up its wait must not let the next one overtake.
-      const end: Promise<unknown> = Promise.all([this.#ends.get(queue), left]).then(
-        () => this.#ends.get(queue) === end && this.#ends.delete(queue),
+      const end: Promise<unknown> = Promise.all([this.#queueTails.get(queue), left]).then(
+        () => this.#queueTails.get(queue) === end && this.#queueTails.delete(queue),
       );
-      this.#ends.set(queue, end);
+      this.#queueTails.set(queue, end);
     }
     return { earlier, leave: () => resolveLeft?.() };
   }

@@ -3,16 +3,23 @@ import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { Compare, TxnRequest } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { keyOf, requireOptions } from "./arguments.ts";
-import { abortError, following, leftMs, sleep, within, type Budget } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import {
+  abortError,
+  linkedAbortController,
+  leftMs,
+  sleep,
+  withinBudget,
+  type TimeBudget,
+} from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
-import { RPCS, revisionOf, type Sent } from "../client-core/rpcs.ts";
-import { transact } from "./transaction.ts";
-import type { Turns } from "./turns.ts";
+import { RPCS, responseRevision, type RequestFields } from "../client-core/rpcs.ts";
+import { sendGuardedTxn } from "./transaction.ts";
+import type { UpdateQueues } from "./turns.ts";
 import type { Bytes, Guard, Store, WriteOptions } from "./types.ts";
-import { entryOf, type Codec } from "./values.ts";
+import { decodeKeyValue, type Codec } from "./values.ts";
 
-const CONFLICTS: Backoff = { firstMs: 2, maxMs: 50 };
+const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
 /**
  * An update also compares the old values only if old and new values total at most this size. More might not fit into
  * one request.
@@ -25,11 +32,11 @@ type ChangeOne<Value, Input> = (old: Value | undefined) => Input | Promise<Input
 type ChangeAll<Value, Input> = (old: (Value | undefined)[]) => readonly Input[] | Promise<readonly Input[]>;
 
 interface Update<Value, Input> {
-  readonly connection: Connection;
+  readonly connection: FailoverConnection;
   readonly codec: Codec<Value, Input>;
   readonly keys: readonly Buffer[];
   readonly guard: Guard | undefined;
-  readonly budget: Budget;
+  readonly budget: TimeBudget;
 }
 
 interface Updated<Input> {
@@ -38,13 +45,13 @@ interface Updated<Input> {
 }
 
 export function newUpdate<Value, Input>(
-  connection: Connection,
+  connection: FailoverConnection,
   codec: Codec<Value, Input>,
-  turns: Turns,
+  queues: UpdateQueues,
 ): Store<Value, Input>["update"] {
-  const view = turns.addView();
+  const view = queues.addView();
 
-  const inTurn = (
+  const queueUpdate = (
     given: readonly Bytes[],
     change: ChangeAll<Value, Input>,
     options: WriteOptions,
@@ -55,16 +62,16 @@ export function newUpdate<Value, Input>(
     const names = keys.map((key) => key.toString("latin1"));
     if (keys.length === 0) throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length) throw invalidArgument("the keys of an update must differ");
-    return turns.take(view, names, budget, (call) =>
+    return queues.runQueued(view, names, budget, (call) =>
       update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))),
     );
   };
 
   return (async (keys: Bytes | Bytes[], change: unknown, options: WriteOptions = {}) => {
     if (typeof change !== "function") throw invalidArgument("an update needs a function");
-    if (Array.isArray(keys)) return inTurn(keys, change as ChangeAll<Value, Input>, options);
+    if (Array.isArray(keys)) return queueUpdate(keys, change as ChangeAll<Value, Input>, options);
     const changeOne = change as ChangeOne<Value, Input>;
-    const { revision, values } = await inTurn([keys], async ([old]) => [await changeOne(old)], options);
+    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
     return { revision, value: values[0] };
   }) as Store<Value, Input>["update"];
 }
@@ -76,8 +83,8 @@ async function update<Value, Input>(
   for (let conflicts = 1; ; conflicts++) {
     const startMs = performance.now();
     const old = await readAll(connection, keys, budget);
-    const { values, encoded } = await inTime(connection, budget, async () => {
-      const entries = await Promise.all(old.map((kv) => kv && entryOf(kv, codec)));
+    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
       const changed = await change(entries.map((entry) => entry?.value));
       if (!Array.isArray(changed) || changed.length !== keys.length)
         throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
@@ -86,9 +93,9 @@ async function update<Value, Input>(
         encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each))),
       };
     });
-    const response = await transact(connection, replacement(keys, old, encoded), guard, budget);
-    if (response.succeeded) return { revision: revisionOf(response), values };
-    await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
+    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
+    if (response.succeeded) return { revision: responseRevision(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
     // The update gives up early, because an attempt that the deadline cuts short would have an unknown outcome.
     if (leftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
@@ -99,22 +106,22 @@ async function update<Value, Input>(
 
 /** Reads the keys at one revision. */
 async function readAll(
-  connection: Connection,
+  connection: FailoverConnection,
   keys: readonly Buffer[],
-  budget: Budget,
+  budget: TimeBudget,
 ): Promise<readonly (KeyValue | undefined)[]> {
   if (keys.length === 1) return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
   const success = keys.map((key) => ({ request_range: { key } }));
-  const { responses } = await transact(connection, { success }, undefined, budget);
+  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
   return responses.map((each) => each.response_range?.kvs[0]);
 }
 
-function replacement(
+function compareAndSwapTxn(
   keys: readonly Buffer[],
   old: readonly (KeyValue | undefined)[],
   values: readonly Buffer[],
-): Sent<TxnRequest> {
-  const compare = keys.map((key, at): Sent<Compare> => ({
+): RequestFields<TxnRequest> {
+  const compare = keys.map((key, at): RequestFields<Compare> => ({
     key,
     target: "MOD",
     mod_revision: old[at]?.mod_revision ?? 0,
@@ -131,14 +138,14 @@ function replacement(
 }
 
 /** Waits for the caller's code. Rejects with KvError if the budget or the client ends first. */
-async function inTime<Result extends object>(
-  connection: Connection,
-  budget: Budget,
+async function runWithinBudget<Result extends object>(
+  connection: FailoverConnection,
+  budget: TimeBudget,
   work: () => Promise<Result>,
 ): Promise<Result> {
-  const stop = following(budget.signal, connection.closed);
+  const stop = linkedAbortController(budget.signal, connection.closed);
   try {
-    const result = await within(work(), { ...budget, signal: stop.signal });
+    const result = await withinBudget(work(), { ...budget, signal: stop.signal });
     if (result !== undefined) return result;
     if (stop.signal.aborted) throw abortError(stop.signal);
     throw new KvError("unavailable", "timed out: the function of the update has not returned");

@@ -2,7 +2,7 @@
 import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
-import { bytesOf, kindOf } from "./arguments.ts";
+import { bytesArgument, builtInTypeOf } from "./arguments.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import type { Bytes, Change, Entry, InvalidOptions, Schema } from "./types.ts";
 
@@ -14,7 +14,7 @@ export interface Codec<Value, Input> {
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const BYTES: Codec<Uint8Array, Bytes> = {
-  encode: (value) => bytesOf(value, "a value"),
+  encode: (value) => bytesArgument(value, "a value"),
   // The bytes are copied, because a view would keep the whole response in memory.
   decode: (bytes) => new Uint8Array(bytes),
 };
@@ -37,7 +37,7 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
     decode: (bytes) => parse(utf8.decode(bytes)),
     async encode(value) {
       try {
-        const json = JSON.stringify(value, refuseLoss);
+        const json = JSON.stringify(value, rejectLossyJson);
         // The schema checks what a reader will get, in which a Date has become a string.
         await parse(json);
         return Buffer.from(json);
@@ -49,13 +49,13 @@ export function jsonCodec<Input, Output>(schema: Schema<Input, Output> | undefin
 }
 
 /** Throws for a value that JSON.stringify would replace with null or {}. */
-function refuseLoss(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
-  if (value === null && kindOf(this[key]) === "Date") throw new Error("JSON has no invalid Date");
+function rejectLossyJson(this: Readonly<Record<string, unknown>>, key: string, value: unknown): unknown {
+  if (value === null && builtInTypeOf(this[key]) === "Date") throw new Error("JSON has no invalid Date");
   if (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value))
     throw new Error(`JSON has no ${typeof value} in an array`);
   if (typeof value === "number" && !Number.isFinite(value)) throw new Error(`JSON has no ${value}`);
-  if (typeof value === "object" && !["Object", "Array", "Null"].includes(kindOf(value)))
-    throw new Error(`JSON has no ${kindOf(value)}`);
+  if (typeof value === "object" && !["Object", "Array", "Null"].includes(builtInTypeOf(value)))
+    throw new Error(`JSON has no ${builtInTypeOf(value)}`);
   return value;
 }
 
@@ -67,19 +67,19 @@ function requireExactIntegers(json: string): void {
 }
 
 /** Converts a key to a unique string. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
-export function nameOf(key: Buffer): string {
+export function keyToString(key: Buffer): string {
   if (isUtf8(key)) return key.toString();
   return Array.from(key, (byte) => String.fromCharCode(byte < 0x80 ? byte : 0xdc00 + byte)).join("");
 }
 
 export function invalidValue(kv: KeyValue, cause: unknown): KvError {
-  const key = nameOf(kv.key);
+  const key = keyToString(kv.key);
   const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
   return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
 }
 
 /** Decodes a key-value pair. Rejects with KvError "invalidValue". */
-export async function entryOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
+export async function decodeKeyValue<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
   try {
     return serializable({
       key: kv.key.toString(),
@@ -96,9 +96,13 @@ export async function entryOf<Value>(kv: KeyValue, codec: Codec<Value, never>): 
 }
 
 /** Decodes the key-value pair of an event, in which version 0 means a deletion. */
-export async function changeOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Change<Value>> {
+export async function decodeKeyChange<Value>(
+  kv: KeyValue,
+  codec: Codec<Value, never>,
+): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);
-  if (kv.version > 0n) return serializable({ type: "put" as const, revision, ...(await entryOf(kv, codec)) });
+  if (kv.version > 0n)
+    return serializable({ type: "put" as const, revision, ...(await decodeKeyValue(kv, codec)) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
 

@@ -11,13 +11,13 @@ import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { errorNameOf, type ErrorName } from "../client-core/error-names.ts";
 import { integerOf, type Range } from "./arguments.ts";
-import { following, onAbort, sleep } from "../client-core/budget.ts";
-import type { Connection } from "../client-core/connection.ts";
+import { linkedAbortController, onAbort, sleep } from "../client-core/budget.ts";
+import type { FailoverConnection } from "../client-core/connection.ts";
 import type { Endpoint } from "../client-core/endpoint.ts";
 import { KvError, hasCode } from "../client-core/errors.ts";
 import { failureOf } from "../client-core/failure.ts";
 import { reportsProgress } from "./reading/progress.ts";
-import { RPCS, revisionOf } from "../client-core/rpcs.ts";
+import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
 /**
@@ -53,28 +53,28 @@ interface WatchOptions extends ChangesOptions {
   readonly onOutage?: (nextRevision: number) => Promise<void>;
 }
 
-export class Watch implements AsyncIterable<KeyValue> {
-  readonly #connection: Connection;
+export class ResumingWatch implements AsyncIterable<KeyValue> {
+  readonly #connection: FailoverConnection;
   readonly #range: Range;
   readonly #options: WatchOptions;
   readonly #started: Promise<void>;
   /** The first revision that the watch has not received; 0 until the start revision is known. */
-  #next: number;
+  #nextRevision: number;
   /** The highest revision seen. If the store later reports a lower one, it was restored. */
-  #reached: number;
+  #highestRevision: number;
   #clusterId: bigint | undefined;
   #queue: WholeRevision[] = [];
   #queuedBytes = 0;
   #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
   /** Without `fromRevision`, the watch starts at its construction, not at its first iteration. */
-  constructor(connection: Connection, range: Range, options: WatchOptions) {
+  constructor(connection: FailoverConnection, range: Range, options: WatchOptions) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#reached = options.after ?? 0;
-    this.#next =
+    this.#highestRevision = options.after ?? 0;
+    this.#nextRevision =
       options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
     this.#started = this.#findRevision(options.startsLocally);
-    if (this.#next === 0) connection.startingWatches.add(this.#started);
+    if (this.#nextRevision === 0) connection.startingWatches.add(this.#started);
     void this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
   }
 
@@ -97,17 +97,20 @@ export class Watch implements AsyncIterable<KeyValue> {
   }
 
   async *revisions(): AsyncGenerator<WholeRevision> {
-    const stop = following(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
+    const stop = linkedAbortController(
+      this.#connection.budgetOf(this.#options).signal,
+      this.#connection.closed,
+    );
     const { signal } = stop;
     try {
       await this.#started;
       for (let failures = 0; !signal.aborted;) {
-        const [before, { endpoint }] = [this.#next, this.#connection];
+        const [before, { endpoint }] = [this.#nextRevision, this.#connection];
         if (endpoint !== null) yield* this.#follow(endpoint, signal);
-        failures = this.#next > before ? 0 : failures + 1;
+        failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY, failures), { signal });
-        while (!(await this.#findRevision().then(() => true, falseIfPassing))) {
-          await this.#options.onOutage?.(this.#next);
+        while (!(await this.#findRevision().then(() => true, falseIfTransient))) {
+          await this.#options.onOutage?.(this.#nextRevision);
           await sleep(backoffMs(RETRY, failures), { signal });
         }
       }
@@ -130,9 +133,9 @@ export class Watch implements AsyncIterable<KeyValue> {
       this.#connection.budgetOf(this.#options),
     );
     this.#clusterId = response.header?.cluster_id;
-    if (revisionOf(response) < this.#reached) throw clusterChanged();
-    this.#reached = revisionOf(response);
-    this.#next ||= this.#reached + 1;
+    if (responseRevision(response) < this.#highestRevision) throw clusterChanged();
+    this.#highestRevision = responseRevision(response);
+    this.#nextRevision ||= this.#highestRevision + 1;
   }
 
   /** Yields the changes of one stream. Returns if another stream can continue. */
@@ -155,10 +158,10 @@ export class Watch implements AsyncIterable<KeyValue> {
     stream.on("data", (response: WatchResponse) => {
       if (state.end !== undefined) return;
       if (response.canceled || response.compact_revision > 0n)
-        return finish(cancellation(response, state.wasAccepted === true));
+        return finish(cancellationError(response, state.wasAccepted === true));
       state.wasAccepted = true;
       if (response.header?.cluster_id !== this.#clusterId) return finish(clusterChanged());
-      if (!response.created) this.#take(response, unfinished);
+      if (!response.created) this.#queueResponse(response, unfinished);
       if (this.#queuedBytes > MAX_QUEUED_BYTES) finish();
       state.wake?.();
     });
@@ -171,8 +174,8 @@ export class Watch implements AsyncIterable<KeyValue> {
     stream.on("end", finish);
     // With etcd, the stream starts one revision early. Before 3.5.18, a watch from exactly the compacted revision
     // silently misses that revision's deletions, while an earlier start reports the compaction.
-    const isExact = endpoint.isRaftKv || this.#next === this.#options.fromRevision;
-    const start = isExact ? this.#next : this.#next - 1;
+    const isExact = endpoint.isRaftKv || this.#nextRevision === this.#options.fromRevision;
+    const start = isExact ? this.#nextRevision : this.#nextRevision - 1;
     stream.write({
       create_request: {
         ...this.#range,
@@ -200,11 +203,11 @@ export class Watch implements AsyncIterable<KeyValue> {
    * Queues the complete revisions of a response. `unfinished` holds the events of a revision that the next fragment may
    * continue.
    */
-  #take(response: WatchResponse, unfinished: RawEvent[]): void {
+  #queueResponse(response: WatchResponse, unfinished: RawEvent[]): void {
     const { events, fragment } = response;
-    if (events.length === 0 && unfinished.length === 0) return this.#advance(revisionOf(response), []);
+    if (events.length === 0 && unfinished.length === 0) return this.#advance(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
-      if (kv === null || kv.mod_revision < this.#next) continue;
+      if (kv === null || kv.mod_revision < this.#nextRevision) continue;
       if (kv.mod_revision !== unfinished[0]?.kv.mod_revision) this.#enqueue(unfinished.splice(0));
       unfinished.push({ kv, prev_kv });
     }
@@ -217,9 +220,9 @@ export class Watch implements AsyncIterable<KeyValue> {
   }
 
   #advance(revision: number, events: readonly RawEvent[]): void {
-    this.#reached = Math.max(this.#reached, revision);
-    if (revision < this.#next) return;
-    this.#next = revision + 1;
+    this.#highestRevision = Math.max(this.#highestRevision, revision);
+    if (revision < this.#nextRevision) return;
+    this.#nextRevision = revision + 1;
     // Notices of progress must not pile up for a consumer that does not read.
     if (this.#queue.at(-1)?.events.length === 0) this.#queue.pop();
     this.#queue.push({ revision, events });
@@ -231,13 +234,13 @@ function heldBytes(kv: KeyValue | null): number {
 }
 
 /** For `catch`: returns false for an error that waiting can cure, and throws any other. */
-export function falseIfPassing(error: unknown): false {
+export function falseIfTransient(error: unknown): false {
   if (hasCode(error, "unavailable", "overloaded")) return false;
   throw error;
 }
 
 /** Returns the error for a watch that the server has cancelled; null if a new login may help. */
-function cancellation(
+function cancellationError(
   { compact_revision: compacted, cancel_reason: reason }: WatchResponse,
   wasAccepted: boolean,
 ): KvError | null {

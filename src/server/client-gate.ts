@@ -3,7 +3,7 @@
  * names of single members. Other members and probes get their answers.
  */
 import type { HealthSource } from "../api/http/probes.ts";
-import type { Guard } from "../auth/guard.ts";
+import type { AuthGuard } from "../auth/guard.ts";
 import { HeldCall } from "../net/grpc/server/held-call.ts";
 import type { Method } from "../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../net/grpc/server/server.ts";
@@ -16,7 +16,7 @@ const CLIENT_CALLS = pathsWhere(({ isNative, rights, service }) =>
 
 type PortKind = "peer" | "client";
 
-interface Closure {
+interface GateClosure {
   readonly ports: PortKind | "all";
   readonly why: string;
   readonly ended: Promise<void>;
@@ -29,7 +29,7 @@ const refuse: Method = () => {
 export class ClientGate {
   /** Whether the member can be ready without a vote. */
   servesAsLearner = false;
-  readonly #closures = new Set<Closure>();
+  readonly #closures = new Set<GateClosure>();
   #hold: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
@@ -37,7 +37,7 @@ export class ClientGate {
   }
 
   /** Refuses clients until the returned function is called. Probes report `why`. */
-  close(why: string, ports: Closure["ports"] = "all"): () => void {
+  close(why: string, ports: GateClosure["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
     const closure = { ports, why, ended };
     this.#closures.add(closure);
@@ -63,7 +63,7 @@ export class ClientGate {
   }
 
   /** Returns the methods of a port behind this gate. The rights of a held call are checked again when it goes on. */
-  methodsOf({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
+  wrapMethods({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
       (hold: Promise<boolean>, path: string, method: Method): Method =>
       (call) => {
@@ -85,8 +85,8 @@ export class ClientGate {
   }
 
   /** Wraps a port's access check, so that client calls are refused while the gate is closed. */
-  before(guard: Pick<Guard, "check">, kind: PortKind): Pick<Guard, "check"> {
-    const applies = ({ ports }: Closure): boolean => ports === "all" || ports === kind;
+  wrapGuard(guard: Pick<AuthGuard, "check">, kind: PortKind): Pick<AuthGuard, "check"> {
+    const applies = ({ ports }: GateClosure): boolean => ports === "all" || ports === kind;
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
@@ -98,7 +98,7 @@ export class ClientGate {
   }
 
   /** Wraps a health source, so that it reports a failure while the gate is closed. */
-  health(source: HealthSource): HealthSource {
+  wrapHealth(source: HealthSource): HealthSource {
     return {
       ...source,
       read: async () => this.#closures.values().next().value?.why ?? source.read?.() ?? null,

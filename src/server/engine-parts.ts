@@ -15,7 +15,7 @@ import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
 import type { Addresses } from "../net/member-addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 import { GrpcLink } from "../routing/grpc-link.ts";
 import type { System } from "./system.ts";
 
@@ -35,14 +35,14 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
 export function engineParts(
-  { options: { config, id }, log, metrics, addresses, authenticator, system }: ServerProcess,
+  { options: { config, id }, log, metrics, addresses, authenticator, system }: MemberProcess,
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
   onEvent: (event: NodeEvent) => void,
 ): EngineParts {
   const { clock, timeOfDay } = system;
-  const narrow = slowLinkLog(system, log, "large writes and snapshots take long", "bytesPerSecond");
-  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: narrow };
+  const logLowBandwidth = slowLinkLog(system, log, "large writes and snapshots take long", "bytesPerSecond");
+  const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: logLowBandwidth };
   metrics.peers.onSlow = slowLinkLog(system, log, "its answers come late", "roundTripMs");
   return {
     config,
@@ -57,7 +57,7 @@ export function engineParts(
     },
     clock,
     timeOfDay,
-    transport: metrics.peers.measured(
+    transport: metrics.peers.instrument(
       new PeerTransport(
         identity.clusterId,
         (member) => addresses.reached(member),

@@ -43,7 +43,7 @@ export function createEngine({
   const capacity = new Capacity(raftOptions.id, machine, config, {
     propose: (command): Promise<unknown> =>
       routing.writes.write(command, { deadlineMs: clock.nowMs() + ALARM_WAIT_MS, isAllowed: () => true }),
-    freeCompacted: (): Promise<void> => node.maintenance.upkeep.pinLimit.freeCompacted(),
+    freeCompacted: (): Promise<void> => node.maintenance.storeMaintenance.pinLimit.freeCompacted(),
   });
   const compactor = new Compactor(machine, config, capacity);
   const listeners: (() => void)[] = [];

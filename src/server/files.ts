@@ -7,10 +7,10 @@ import type { Logger } from "../base/observability/logger.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
-import type { Recovered } from "../engine/storage/storage.ts";
+import type { RecoveredStorage } from "../engine/storage/storage.ts";
 import { ForceMark } from "./lifecycle/facts/force-mark.ts";
 import { usersAtStart } from "./lifecycle/steps/saved-users.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
@@ -18,16 +18,16 @@ import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./lifecycle/steps/rebuilding.ts";
-import type { Identity } from "../engine/storage/identity.ts";
+import type { ServerIdentity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
-import type { Condition } from "./lifecycle/model/facts.ts";
+import type { FilesCondition } from "./lifecycle/model/facts.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;
   /** A view of `fs` whose I/O is left out of the disk metrics. */
   readonly unmeteredFs: FileSystem;
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   /** The latest users and roles in the state directory. */
   readonly savedUsers: AuthState;
 }
@@ -38,33 +38,33 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
  * files cannot be used, and "io" when one cannot be opened.
  */
 export async function openFiles(
-  server: ServerProcess,
-  condition: Condition,
+  server: MemberProcess,
+  condition: FilesCondition,
   onWaiting: () => void,
 ): Promise<MemberFiles> {
   const { options, syncs, metrics, system } = server;
   const { id, stateDirectory, listening } = options;
   const files = serverFiles(stateDirectory, id);
   const plainFs = system.fileSystem((path) =>
-    path.endsWith(END_MARK) ? null : syncs.watching(path, metrics.work.meterOf(path)),
+    path.endsWith(END_MARK) ? null : syncs.wrapMeter(path, metrics.work.meterOf(path)),
   );
   const fs = pinnedFileSystem(plainFs, [stateDirectory, files.directory]);
   const reserve = new Reserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
   const damaged = {
     ...server,
     ...listening,
-    fs: reserve.backing(fs),
+    fs: reserve.wrapFileSystem(fs),
     files,
     id,
     stateDirectory,
     process: server,
     onWaiting,
   };
-  metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
+  metrics.repairs.restoreRebuildCount(await countRebuilds(fs, files));
   const isRetired = condition === "retired";
   if (isRetired) {
     await replaceRetired(damaged);
-    server.incidents.restoreUndone("retired");
+    server.incidents.recordIgnoredRestore("retired");
   }
   const isCopy = !isRetired && (await startFromCopy(damaged));
   if (condition === "damaged") await rebuild(damaged);
@@ -78,7 +78,7 @@ export async function openFiles(
   return opened;
 }
 
-async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserve): Promise<MemberFiles> {
+async function open(server: MemberProcess, fs: PinnedFileSystem, reserve: Reserve): Promise<MemberFiles> {
   const { system } = server;
   const { id, stateDirectory, intent } = server.options;
   const diskSpace = new DiskSpace(system.clock);
@@ -95,7 +95,7 @@ async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserv
   const claimed = `${serverFiles(stateDirectory, id).directory}/${CLAIMED_MARK}`;
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
-  const saved = await usersAtStart(server, reserve.backing(fs), recovered);
+  const saved = await usersAtStart(server, reserve.wrapFileSystem(fs), recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
   const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);
@@ -104,7 +104,7 @@ async function open(server: ServerProcess, fs: PinnedFileSystem, reserve: Reserv
 }
 
 /** Creates the shared secret. A failure, as on a full disk, is only logged, because the server can serve without it. */
-function createSecret({ system, log, secretPath }: ServerProcess): void {
+function createSecret({ system, log, secretPath }: MemberProcess): void {
   try {
     system.secretFile.create(secretPath);
   } catch (error) {
@@ -114,7 +114,7 @@ function createSecret({ system, log, secretPath }: ServerProcess): void {
 
 function logRecovered(
   log: Logger,
-  { identity, hardState, snapshot, log: found, repairs }: Recovered,
+  { identity, hardState, snapshot, log: found, repairs }: RecoveredStorage,
   isCopy: boolean,
 ): void {
   for (const repair of repairs) log.warn("repaired", { repair }, "repaired");

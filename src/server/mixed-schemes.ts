@@ -37,11 +37,11 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
   void reportMove(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
-  if (!member.isTls) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
+  if (!member.isTls) takeOffers(member.port, (offer, text) => acceptOffer(urls, member, offer, text));
   else keepOffering(urls, member, stop);
 }
 
-function take(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
+function acceptOffer(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
     !member.needsProof() ||
@@ -77,7 +77,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     connection.once("data", (bytes: Buffer) => {
       open.delete(connection);
       // An http peer has no certificate, so it is trusted because this member has dialled its listed URL.
-      member.authenticator.takeForServer(connection);
+      member.authenticator.treatAsServer(connection);
       member.serve(connection);
       connection.emit("data", bytes);
     });

@@ -38,14 +38,14 @@ const CLIENT_CALLS = pathsWhere(({ isNative, service, name }) =>
 
 type Stage = "waiting" | "starting" | "ready";
 
-interface Place {
+interface ListenAddress {
   readonly hosts: readonly string[];
   readonly port: number;
 }
 
 export class OpenPorts {
   readonly #system: System;
-  readonly #ports = new Map<string, OpenPort>();
+  readonly #ports = new Map<string, ListeningPort>();
 
   constructor(system: System) {
     this.#system = system;
@@ -57,10 +57,10 @@ export class OpenPorts {
   }
 
   /** Returns a port by its position among those of its kind. Port numbers cannot be the key, because several may be 0. */
-  at(kind: "peer" | "client", position: number): OpenPort {
+  at(kind: "peer" | "client", position: number): ListeningPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
-      () => new OpenPort(this.#system, kind === "client"),
+      () => new ListeningPort(this.#system, kind === "client"),
     );
   }
 
@@ -76,7 +76,7 @@ export class OpenPorts {
   }
 }
 
-export class OpenPort {
+export class ListeningPort {
   /** The queue that schedules this port's connections and calls. */
   readonly queue: TurnQueue;
   readonly #system: System;
@@ -110,7 +110,7 @@ export class OpenPort {
     };
     const given: GrpcServerOptions[] = [];
     const transport = (grpcOptions: GrpcServerOptions): GrpcPort => {
-      given.push(gate === null ? grpcOptions : { ...grpcOptions, methods: gate.methodsOf(grpcOptions) });
+      given.push(gate === null ? grpcOptions : { ...grpcOptions, methods: gate.wrapMethods(grpcOptions) });
       return shared;
     };
     const server = new RpcServer({ ...options, queue: this.queue, transport });
@@ -119,12 +119,14 @@ export class OpenPort {
   }
 
   /** Lets `server` take the calls from now on, and opens the port unless it is open. Resolves and rejects as `Listener.listen`. */
-  serve(server: RpcServer, { hosts, port }: Place, stage: Exclude<Stage, "ready">): Promise<number> {
+  serve(server: RpcServer, { hosts, port }: ListenAddress, stage: Exclude<Stage, "ready">): Promise<number> {
     const options = defined(this.#optionsOf.get(server), "the server was made for this port");
     this.#current = { server, options };
     if (stage === "waiting" || this.isHolding) this.#stage = stage;
     if (stage === "starting") this.#hasServices.resolve();
-    this.#transport ??= this.#system.newGrpcServer(this.isHolding ? this.#forwarding(options) : options);
+    this.#transport ??= this.#system.newGrpcServer(
+      this.isHolding ? this.#forwardingOptions(options) : options,
+    );
     this.#listening ??= server.listen(hosts, port);
     return this.#listening;
   }
@@ -144,32 +146,34 @@ export class OpenPort {
   }
 
   /** Returns options that pass each request to the current server. */
-  #forwarding(first: GrpcServerOptions): GrpcServerOptions {
+  #forwardingOptions(first: GrpcServerOptions): GrpcServerOptions {
     return {
       ...first,
       // Delay the handshake until the services exist, so that gRPC clients keep waiting or use another member, as with
       // etcd.
       ...(this.#isForClients && { speaksLastUntil: this.#hasServices.promise }),
       http: (request) => this.#options.http(request),
-      methods: { get: (path) => (this.isHolding ? this.#holding(path) : this.#options.methods.get(path)) },
+      methods: {
+        get: (path) => (this.isHolding ? this.#holdingMethod(path) : this.#options.methods.get(path)),
+      },
       observe: (path, call) =>
-        this.#holds(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
+        this.#shouldHold(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
       authorize: (call, path) => {
         if (!this.isHolding || !CLIENT_CALLS.has(path)) this.#options.authorize?.(call, path);
       },
     };
   }
 
-  #holding(path: string): Method | undefined {
+  #holdingMethod(path: string): Method | undefined {
     const method = this.#options.methods.get(path);
-    return method && ((call) => (this.#holds(call, path) ? this.#hold(call, path) : method(call)));
+    return method && ((call) => (this.#shouldHold(call, path) ? this.#hold(call, path) : method(call)));
   }
 
   /**
    * Returns whether a call must be held. That includes a multiplexed stream, which would otherwise stay bound to the
    * waiting member's handler. Its client makes ordinary calls meanwhile.
    */
-  #holds(call: ServerCall, path: string): boolean {
+  #shouldHold(call: ServerCall, path: string): boolean {
     if (!this.isHolding) return false;
     return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED) !== null);
   }

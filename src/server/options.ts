@@ -30,7 +30,7 @@ import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
 import type { Incidents } from "./recording/incidents.ts";
-import type { Callers } from "./lifecycle/facts/callers.ts";
+import type { CallingClusters } from "./lifecycle/facts/callers.ts";
 import { type Intent, RESUME_ONLY } from "./lifecycle/model/intent.ts";
 
 export interface Conversion extends ConvertedMembers {
@@ -55,7 +55,7 @@ interface RequiredOptions {
   readonly stop: AbortSignal;
 }
 
-interface FurtherOptions extends PortPolicy {
+interface DefaultedOptions extends PortPolicy {
   /** What the member may do to get into a cluster. */
   readonly intent: Intent;
   /** The files of a stopped member of etcd, which are converted first; null: the directory has none. */
@@ -102,17 +102,17 @@ interface FurtherOptions extends PortPolicy {
   readonly progressMs: number | undefined;
 }
 
-export interface ServerOptions extends RequiredOptions, FurtherOptions {}
+export interface ServerOptions extends RequiredOptions, DefaultedOptions {}
 
 /** The options before the member's id is known, which may come from its files or its cluster. */
 export type MemberOptions = Omit<ServerOptions, "id">;
 
 /** The process-wide components that all stages of a start share. */
-export interface ServerProcess {
+export interface MemberProcess {
   readonly system: System;
   readonly options: ServerOptions;
   readonly openPorts: OpenPorts;
-  readonly callers: Callers;
+  readonly callers: CallingClusters;
   readonly gate: ClientGate;
   /** Settles when the member has ended. */
   readonly ended: PromiseWithResolvers<void>;
@@ -133,7 +133,7 @@ export interface ServerProcess {
   readonly secretPath: string;
 }
 
-export const DEFAULT_OPTIONS: FurtherOptions = {
+export const DEFAULT_OPTIONS: DefaultedOptions = {
   system: OS_SYSTEM,
   intent: RESUME_ONLY,
   conversion: null,

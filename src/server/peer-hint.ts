@@ -6,9 +6,9 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { PEER_HINT, serverFiles } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { Identity } from "../engine/storage/identity.ts";
+import type { ServerIdentity } from "../engine/storage/identity.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 
 const CHECK_MS = 1000;
 
@@ -36,12 +36,12 @@ export class PeerHint {
 
   /** Resolves to the saved peer addresses; none if the file is missing, damaged, unreadable or from another cluster. */
   async read(): Promise<readonly string[]> {
-    return (await this.#saved()).peers;
+    return (await this.#readSaved()).peers;
   }
 
   /** Writes the file whenever the result of `hintNow` changes, until `stop` is aborted. A failed write is repeated. */
   async follow(hintNow: () => Hint, clock: Clock, stop: AbortSignal): Promise<void> {
-    let saved: Hint | null = await this.#saved();
+    let saved: Hint | null = await this.#readSaved();
     for (; !stop.aborted; await nextPoll(clock, CHECK_MS)) {
       const hint = hintNow();
       if (JSON.stringify(hint) !== JSON.stringify(saved))
@@ -49,7 +49,7 @@ export class PeerHint {
     }
   }
 
-  async #saved(): Promise<Hint> {
+  async #readSaved(): Promise<Hint> {
     const { clusterId, peers = [], ips = {} } = await readHint(this.#fs, this.#path);
     return clusterId === this.#clusterId ? { peers, ips } : { peers: [], ips: {} };
   }
@@ -69,7 +69,7 @@ async function readHint(fs: FileSystem, path: string): Promise<Partial<Hint & { 
 }
 
 /** Gives the saved IP addresses to the resolver. */
-export async function recallAddresses({ options, system }: ServerProcess): Promise<void> {
+export async function loadSavedAddresses({ options, system }: MemberProcess): Promise<void> {
   const { directory } = serverFiles(options.stateDirectory, options.id);
   const { ips = {} } = await readHint(system.fileSystem(), `${directory}/${PEER_HINT}`);
   for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.remember(host, ip);
@@ -77,8 +77,8 @@ export async function recallAddresses({ options, system }: ServerProcess): Promi
 
 /** Keeps the file of peer addresses up to date until `stop` is aborted. */
 export function keepPeerHint(
-  { options: { id, stateDirectory, dialer }, addresses, system }: ServerProcess,
-  { fs, identity }: { readonly fs: FileSystem; readonly identity: Identity },
+  { options: { id, stateDirectory, dialer }, addresses, system }: MemberProcess,
+  { fs, identity }: { readonly fs: FileSystem; readonly identity: ServerIdentity },
   node: Pick<Node, "status">,
   stop: AbortSignal,
 ): Promise<void> {
@@ -86,7 +86,7 @@ export function keepPeerHint(
   const ipEntry = (address: string): (readonly [string, string])[] => {
     const { host } = splitAddress(address);
     // Sorted, because name servers rotate their records.
-    const ip = dialer.ipOf(address) ?? resolver.known(host).toSorted()[0];
+    const ip = dialer.ipOf(address) ?? resolver.cachedAddresses(host).toSorted()[0];
     return ip === undefined || resolver.isAddress(host) ? [] : [[host, ip]];
   };
   const hintNow = (): Hint => {

@@ -6,23 +6,23 @@ import { memberOf } from "../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { DialFailure } from "../net/dialing/outcome.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
-import { callOnce, probe } from "../net/probe.ts";
+import { callMemberOnce, probe } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 
-const LOOK_MS = 500;
+const POLL_MS = 500;
 /** Poll faster without a leader, because the cluster may be waiting for this member to announce its address. */
-const LEADERLESS_LOOK_MS = 50;
+const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_MS = 2000;
 /** The probe for a duplicate of this member is short, because it delays the announcement if the old address does not respond. */
-const DUPLICATE_MS = 200;
+const DUPLICATE_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
 const LOOKUP_AGAIN_MS = 15_000;
 /** How long DNS must work before its recovery is logged, so that a slow name server does not flood the log. */
-const STEADY_MS = 30_000;
+const DNS_STABLE_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
-const PATIENCE_MS: Readonly<Record<DialFailure["cause"], number>> = {
+const LOG_DELAY_MS: Readonly<Record<DialFailure["cause"], number>> = {
   noAddress: 1000,
   wrongMember: 1000,
   tls: 1000,
@@ -30,10 +30,10 @@ const PATIENCE_MS: Readonly<Record<DialFailure["cause"], number>> = {
   silent: 10_000,
 };
 
-type Caller = Pick<ServerProcess, "authenticator" | "addresses">;
-type Watcher = Caller & Pick<ServerProcess, "log" | "processId">;
+type Caller = Pick<MemberProcess, "authenticator" | "addresses">;
+type Watcher = Caller & Pick<MemberProcess, "log" | "processId">;
 
-interface Seen {
+interface PeerObservation {
   failingSinceMs: number | null;
   /** The failure causes logged since the peer last answered. */
   readonly loggedCauses: Set<string>;
@@ -48,7 +48,7 @@ export function peerFailures(
   { authenticator, addresses }: Caller,
   node: Pick<Node, "status">,
 ): ServerStatus["peerFailures"] {
-  return othersOf(node).flatMap((member) => {
+  return otherMembersOf(node).flatMap((member) => {
     const failure = authenticator.dialer.network.peers.at(addresses.reached(member))?.failure;
     return failure ? [{ id: member.id, cause: failure.cause, detail: failure.detail }] : [];
   });
@@ -58,7 +58,7 @@ export class PeerWatch {
   readonly #server: Watcher;
   readonly #node: Pick<Node, "status">;
   readonly #clusterId: string;
-  readonly #seen = new Map<MemberId, Seen>();
+  readonly #seen = new Map<MemberId, PeerObservation>();
 
   constructor(server: Watcher, node: Pick<Node, "status">, clusterId: string) {
     this.#server = server;
@@ -70,14 +70,14 @@ export class PeerWatch {
   async run(stop: AbortSignal, onLeaderless: () => void = () => {}): Promise<void> {
     const { clock } = this.#server.authenticator.dialer.network;
     while (!stop.aborted) {
-      for (const member of othersOf(this.#node)) this.#look(member);
+      for (const member of otherMembersOf(this.#node)) this.#pollPeer(member);
       const isLeaderless = this.#node.status().leaderId === null;
       if (isLeaderless) onLeaderless();
-      await nextPoll(clock, isLeaderless ? LEADERLESS_LOOK_MS : LOOK_MS);
+      await nextPoll(clock, isLeaderless ? LEADERLESS_POLL_MS : POLL_MS);
     }
   }
 
-  #look(member: Member): void {
+  #pollPeer(member: Member): void {
     const { authenticator, addresses } = this.#server;
     const address = addresses.reached(member);
     const { failure = null, verified = null } = authenticator.dialer.network.peers.at(address) ?? {};
@@ -94,7 +94,7 @@ export class PeerWatch {
     void this.#announce(address);
   }
 
-  #reportFailure(to: MemberId, address: string, failure: DialFailure | null, seen: Seen): void {
+  #reportFailure(to: MemberId, address: string, failure: DialFailure | null, seen: PeerObservation): void {
     const { authenticator, log } = this.#server;
     if (failure === null) {
       if (seen.loggedCauses.size > 0) log.info("connected to a member again", { to, address });
@@ -105,16 +105,16 @@ export class PeerWatch {
     const { cause, detail } = failure;
     const nowMs = authenticator.dialer.network.clock.nowMs();
     seen.failingSinceMs ??= nowMs;
-    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < PATIENCE_MS[cause]) return;
+    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < LOG_DELAY_MS[cause]) return;
     seen.loggedCauses.add(cause);
     log.warn("cannot connect to a member", { to, address, cause, detail });
   }
 
-  #reportLookups(to: MemberId, host: string, seen: Seen): void {
+  #reportLookups(to: MemberId, host: string, seen: PeerObservation): void {
     const { authenticator, log } = this.#server;
     const { resolver, clock } = authenticator.dialer.network;
     const detail = resolver.problemOf(host);
-    const [ip] = resolver.known(host);
+    const [ip] = resolver.cachedAddresses(host);
     const nowMs = clock.nowMs();
     if (seen.lookups === null) {
       if (ip === undefined || detail === null) return;
@@ -122,7 +122,7 @@ export class PeerWatch {
       log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
     }
     if (detail !== null) seen.lookups.failedAtMs = nowMs;
-    if (nowMs - seen.lookups.failedAtMs >= STEADY_MS) {
+    if (nowMs - seen.lookups.failedAtMs >= DNS_STABLE_MS) {
       seen.lookups = null;
       log.info("DNS knows a member's name again", { to, host });
     } else if (nowMs - seen.lookups.retriedAtMs >= LOOKUP_AGAIN_MS) {
@@ -143,13 +143,13 @@ export class PeerWatch {
     const own = self && addresses.advertised(self);
     if (own === null || dialer.network.resolver.isAddress(splitAddress(own).host)) return;
     const clusterId = this.#clusterId;
-    const listed = await probe(dialer, own, id, clusterId, DUPLICATE_MS);
+    const listed = await probe(dialer, own, id, clusterId, DUPLICATE_PROBE_TIMEOUT_MS);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
-    await callOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_MS).catch(nullIfExpected);
+    await callMemberOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_MS).catch(nullIfExpected);
   }
 }
 
-export function othersOf(node: Pick<Node, "status">): readonly Member[] {
+export function otherMembersOf(node: Pick<Node, "status">): readonly Member[] {
   const { id, configuration } = node.status();
   return configuration.filter((member) => member.id !== id);
 }

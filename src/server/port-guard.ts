@@ -1,5 +1,5 @@
 /** The access control of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
-import { forClients, forJsonClients, type Guard, type GuardOptions } from "../auth/guard.ts";
+import { withoutPeerPrivileges, jsonOnlyGuard, type AuthGuard, type GuardOptions } from "../auth/guard.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls, type TlsPorts } from "../net/tls.ts";
 
 export interface PortPolicy {
@@ -21,9 +21,9 @@ export function guardRules(
 }
 
 export function clientPortGuard(
-  guard: Guard,
+  guard: AuthGuard,
   port: { readonly serves: string; readonly trustsServerCertificates: boolean },
-): Pick<Guard, "check"> {
-  const checks = port.trustsServerCertificates ? guard : forClients(guard);
-  return port.serves === "http" ? forJsonClients(checks) : checks;
+): Pick<AuthGuard, "check"> {
+  const checks = port.trustsServerCertificates ? guard : withoutPeerPrivileges(guard);
+  return port.serves === "http" ? jsonOnlyGuard(checks) : checks;
 }

@@ -7,8 +7,8 @@ import { NO_SITES } from "../api/http/other-sites.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
-import type { ServerProcess, ClientPort } from "./options.ts";
-import type { OpenPort, OpenPorts } from "./open-ports.ts";
+import type { MemberProcess, ClientPort } from "./options.ts";
+import type { ListeningPort, OpenPorts } from "./open-ports.ts";
 import { clientPortGuard } from "./port-guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
@@ -24,7 +24,7 @@ type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> & Pick<ClientPort,
 interface ServedPort {
   readonly server: RpcServer;
   readonly at: Port;
-  readonly open: OpenPort;
+  readonly open: ListeningPort;
   readonly isForClients: boolean;
 }
 
@@ -36,7 +36,7 @@ export class Ports {
   /** The port of each open server. The system has chosen it if 0 was given. */
   readonly #opened = new Map<RpcServer, number>();
 
-  constructor(process: ServerProcess, files: MemberFiles, engine: Engine, services: Services) {
+  constructor(process: MemberProcess, files: MemberFiles, engine: Engine, services: Services) {
     const { listening, clientPorts } = process.options;
     const { guard, queue, keyValueStore, frontEnd, etcd } = services;
     const onRefused = connectionLog(process.log, "connection refused");
@@ -46,7 +46,7 @@ export class Ports {
       const open = this.#openPorts.at(kind, position);
       const options: RpcServerOptions = {
         ...at,
-        guard: at.guard && process.gate.before(at.guard, kind),
+        guard: at.guard && process.gate.wrapGuard(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -123,7 +123,7 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificates, system, gate, syncs, incidents }: ServerProcess,
+  { options, metrics, certificates, system, gate, syncs, incidents }: MemberProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -135,7 +135,7 @@ function httpOptions(
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, the host whitelist does not apply to a metrics port.
     sites: serves === "metrics" ? NO_SITES : options.sites,
-    ...gate.health(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
+    ...gate.wrapHealth(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [
       ...metrics.read(node, machine, capacity, etcd, identity),
       ...certificates.metrics(),

@@ -5,7 +5,7 @@ import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Authenticator } from "../auth/identity.ts";
-import { callOnce, probeAll } from "../net/probe.ts";
+import { callMemberOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../net/member-addresses.ts";
 
@@ -55,7 +55,7 @@ export async function logFirstPeers(membership: Membership, stop: AbortSignal): 
 }
 
 /** Resolves when this server has caught up with a leader, or `stop` is aborted. */
-export async function caughtUp({ node, clock }: Membership, stop: AbortSignal): Promise<void> {
+export async function waitUntilCaughtUp({ node, clock }: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && (await node.read()).kind !== "ready") await pause(clock, RETRY_MS);
 }
 
@@ -80,14 +80,18 @@ async function publishOnce({
     return false;
   }
   const request = { clusterId, id, ...description };
-  await callOnce(authenticator.asServer, addresses.reached(leader), "Publish", request, TIMEOUT_MS).catch(
-    nullIfExpected,
-  );
+  await callMemberOnce(
+    authenticator.asServer,
+    addresses.reached(leader),
+    "Publish",
+    request,
+    TIMEOUT_MS,
+  ).catch(nullIfExpected);
   return false;
 }
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
-export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
+export async function waitUntilRemoved(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await nextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
   // Advise emptying the whole directory: one from release 0.1 has no `member` placeholder to delete

@@ -3,9 +3,9 @@ import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
 import { RateReports, type ReportsParts } from "../api/limits/rate-reports.ts";
 import { Rates } from "../api/limits/rates.ts";
-import type { Rights } from "../auth/rights.ts";
+import type { Authorizer } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 import type { Handler } from "../api/calls/pipeline.ts";
 import type { RatesReport } from "../net/wire/wire.ts";
 
@@ -16,10 +16,10 @@ export interface RateLimits {
 }
 
 export function rateLimits(
-  { options: { id, requestLimits }, addresses, authenticator, system }: ServerProcess,
+  { options: { id, requestLimits }, addresses, authenticator, system }: MemberProcess,
   { node, machine, onApplied }: Engine,
   clusterId: string,
-  rights: Rights,
+  rights: Authorizer,
   tally: LimitTally,
 ): RateLimits {
   const others: ReportsParts["others"] = () =>
@@ -29,9 +29,9 @@ export function rateLimits(
         member.id === id ? [] : [{ id: member.id, address: addresses.reached(member) }],
       );
   const reports = new RateReports({ clusterId, id, dialer: authenticator.asServer, others });
-  const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.tell(uses) });
+  const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.broadcast(uses) });
   const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });
-  const follow = (): void => rates.follow(machine.clusterInfo.limits);
+  const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   tally.rateUse = (limit, rate) => rates.useOf(limit, rate);
   follow();
   onApplied(follow);

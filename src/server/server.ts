@@ -11,7 +11,7 @@ import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
-import { isDamage, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
+import { isCorruptionError, isDiskFull, RaftKvError, nullIfExpected } from "../base/errors.ts";
 import { nextPoll, pause, type Clock } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -39,30 +39,30 @@ import { OpenPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { startOverIfOutgrown } from "./lifecycle/steps/starting-over.ts";
-import type { ServerOptions, ServerProcess } from "./options.ts";
-import { caughtUp, logFirstPeers, publish, removal } from "./publishing.ts";
+import { rejoinIfSnapshotCannotFit } from "./lifecycle/steps/starting-over.ts";
+import type { ServerOptions, MemberProcess } from "./options.ts";
+import { waitUntilCaughtUp, logFirstPeers, publish, waitUntilRemoved } from "./publishing.ts";
 import { PlaceholderDb } from "./placeholder-db.ts";
 import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./membership/own-address.ts";
-import { faultOf } from "../engine/storage/read-outcome.ts";
+import { classifyReadError } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 import { keepPeerHint } from "./peer-hint.ts";
 import { PeerWatch } from "./peer-watch.ts";
 import { UsersWatch } from "./membership/users-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
-import { Recorder } from "./recording/recorder.ts";
+import { JournalRecorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
 import { ClientGate } from "./client-gate.ts";
 import { closeUntilStandby } from "./membership/awaited-standby.ts";
 import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
-import { Callers } from "./lifecycle/facts/callers.ts";
+import { CallingClusters } from "./lifecycle/facts/callers.ts";
 import { withNextStep } from "./lifecycle/next-step.ts";
 
-export interface RunningServer {
+export interface ServingMember {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
   /** Resolves when the server has caught up with a leader and published its name and URLs, or has stopped. */
@@ -97,10 +97,10 @@ export interface MemberSupervision {
 
 /** Starts serving from opened files. Rejects with RaftKvError if the log cannot be replayed, or a port cannot be opened. */
 export async function startServer(
-  server: ServerProcess,
+  server: MemberProcess,
   files: MemberFiles,
   supervise: (parts: ServingParts) => MemberSupervision,
-): Promise<RunningServer> {
+): Promise<ServingMember> {
   const { options, openPorts, ended } = server;
   const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
@@ -109,14 +109,14 @@ export async function startServer(
   let isStartingOver = false;
   const onFailure = (error: unknown): void => {
     if (!isStartingOver || !isDiskFull(error))
-      endAfter(error, server, files, engine.node, ports, ended.reject);
+      handleNodeFailure(error, server, files, engine.node, ports, ended.reject);
   };
 
   const engine = system.createEngine(
-    engineParts(server, files, onFailure, (event) => recorder.happened(event)),
+    engineParts(server, files, onFailure, (event) => recorder.onNodeEvent(event)),
   );
   const services = buildServices(server, files, engine);
-  const recorder: Recorder = new Recorder(server, files, engine.node, services.members);
+  const recorder: JournalRecorder = new JournalRecorder(server, files, engine.node, services.members);
   const ports: Ports = new Ports(server, files, engine, services);
 
   const { node, machine, capacity } = engine;
@@ -126,7 +126,7 @@ export async function startServer(
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
   const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
-  server.gate.holdUntil(usersWatch.asked);
+  server.gate.holdUntil(usersWatch.firstPollDone);
   const supervision = supervise({ files, node, members: services.members });
   const keeper = new SetAsideKeeper(server, files, engine);
   try {
@@ -205,7 +205,7 @@ export async function startServer(
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
-  const askForUsers = (): void => usersWatch.mayBeBehind(stopping.signal);
+  const askForUsers = (): void => usersWatch.pollPeersUntilCaughtUp(stopping.signal);
   askForUsers();
   new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   keeper.run(stopping.signal).catch(ended.reject);
@@ -216,7 +216,8 @@ export async function startServer(
   const published = Object.keys(options.description).length > 0 || mayDiffer ? becomeReady() : null;
   if (openPorts.isHolding) {
     const released = new AbortController();
-    const ready = published ?? caughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
+    const ready =
+      published ?? waitUntilCaughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
     const served = server.gate.isClosed ? ready.then(() => server.gate.untilOpen()) : ready;
     void Promise.race([served, pause(clock, FIRST_LEADER_MS)]).finally(() => {
       released.abort();
@@ -224,10 +225,11 @@ export async function startServer(
     });
   }
   if (options.stopsWhenRemoved) {
-    if (options.intent.kind === "manual") void removal(membership, stopping.signal).then(ended.resolve);
+    if (options.intent.kind === "manual")
+      void waitUntilRemoved(membership, stopping.signal).then(ended.resolve);
     logFirstPeers(membership, stopping.signal).catch(ended.reject);
   }
-  startOverIfOutgrown(server, files, node, stopping.signal, async () => {
+  rejoinIfSnapshotCannotFit(server, files, node, stopping.signal, async () => {
     isStartingOver = true;
     stopping.abort();
     await node.stop().catch(onFailure);
@@ -245,7 +247,7 @@ export async function startServer(
       throw error;
     }),
     async untilReady() {
-      await (published ?? caughtUp(membership, stopping.signal));
+      await (published ?? waitUntilCaughtUp(membership, stopping.signal));
       if (server.gate.isClosed) await Promise.race([server.gate.untilOpen(), ended.promise.catch(() => {})]);
       await placeholderDb?.update();
     },
@@ -262,8 +264,8 @@ export async function startServer(
 export function newProcess(
   options: ServerOptions,
   openPorts: OpenPorts = new OpenPorts(options.system),
-  callers: Callers = new Callers(options.system.clock, options.dialer.network.resolver),
-): ServerProcess {
+  callers: CallingClusters = new CallingClusters(options.system.clock, options.dialer.network.resolver),
+): MemberProcess {
   const { config, id, stateDirectory, listening, system } = options;
   const { clock } = system;
   const processId = system.randomId();
@@ -305,15 +307,15 @@ async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSign
       fs.requireInPlace();
     } catch (error) {
       // Ignore a failed stat, which does not show that the directory was replaced.
-      if (faultOf(error).kind === "foreign") throw error;
+      if (classifyReadError(error).kind === "foreign") throw error;
     }
   }
 }
 
 /** Handles a fatal node error: marks the files as corrupt, retired or damaged if necessary, and then calls `end`. */
-function endAfter(
+function handleNodeFailure(
   failure: unknown,
-  { options, log, system }: ServerProcess,
+  { options, log, system }: MemberProcess,
   { fs, storage }: MemberFiles,
   node: Node,
   ports: Ports,
@@ -336,7 +338,7 @@ function endAfter(
       () => end(restart),
       () => end(failure),
     );
-  } else if (isDamage(failure) || failure instanceof VanishedFileError) {
+  } else if (isCorruptionError(failure) || failure instanceof VanishedFileError) {
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
       fs.requireInPlace();
@@ -363,7 +365,7 @@ function endAfter(
 }
 
 /** Warns if the others use a different address. This may be correct: the same machine can have two addresses. */
-function checkAddress({ options, log, addresses }: ServerProcess, node: Node): void {
+function checkAddress({ options, log, addresses }: MemberProcess, node: Node): void {
   const own = memberOf(node.status().configuration, options.id);
   if (own === null || !options.listening.byDefault) return;
   const [address, listening] = [addresses.advertised(own), serverAddress(options.config, options.id)];

@@ -2,12 +2,12 @@
 import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { Guard } from "../auth/guard.ts";
+import { AuthGuard } from "../auth/guard.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
 import { SERIES_FILE, serverFiles } from "../engine/storage/server-files.ts";
-import { saveUsers, scrubbedUsers, usersPath } from "../engine/storage/users-file.ts";
+import { saveUsers, usersFileForScrubber, usersPath } from "../engine/storage/users-file.ts";
 import { callerRights } from "../auth/caller-rights.ts";
 import { EtcdServices } from "../api/etcd/services.ts";
 import { Accounting } from "../api/load/accounting.ts";
@@ -21,12 +21,12 @@ import { KnownUsers } from "../auth/known-users.ts";
 import { applyLog, callLog } from "../api/load/call-log.ts";
 import { Members } from "../api/members.ts";
 import { checkPeers } from "../api/peer/peer-check.ts";
-import { authorityOf, Rights } from "../auth/rights.ts";
+import { authorityOf, Authorizer } from "../auth/rights.ts";
 import { readFileHandler } from "../api/peer/member-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./lifecycle/steps/first-users.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
@@ -40,9 +40,9 @@ import { CLIENT_SESSIONS_VERSION } from "../engine/kv/cluster-version.ts";
 import { continuedCluster } from "../api/native/standby-service.ts";
 
 export interface Services {
-  readonly guard: Guard;
+  readonly guard: AuthGuard;
   readonly users: KnownUsers;
-  readonly rights: Rights;
+  readonly rights: Authorizer;
   readonly members: Members;
   readonly finished: FinishedCalls;
   /** The queue that schedules calls at the peer port, and long-running work of all clients. */
@@ -64,7 +64,7 @@ interface Access extends Pick<Services, "guard" | "users" | "rights" | "needsSec
   readonly tokens: Tokens;
 }
 
-export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
+export function buildServices(server: MemberProcess, files: MemberFiles, engine: Engine): Services {
   const { options, log, addresses, authenticator, system } = server;
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
@@ -149,7 +149,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 }
 
 function seriesRecorder(
-  { options, log, metrics, system }: ServerProcess,
+  { options, log, metrics, system }: MemberProcess,
   files: MemberFiles,
   { capacity }: Engine,
   accounting: Accounting | null,
@@ -172,7 +172,7 @@ function seriesRecorder(
 }
 
 function buildAccess(
-  { options, log, authenticator, system }: ServerProcess,
+  { options, log, authenticator, system }: MemberProcess,
   { fs, identity, savedUsers, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): Access {
@@ -184,7 +184,7 @@ function buildAccess(
   );
   onApplied(() => users.applied());
   const path = usersPath(stateDirectory, identity.serverId);
-  storage.fileScrubber?.add(scrubbedUsers(fs, path, () => users.saveAgain()));
+  storage.fileScrubber?.add(usersFileForScrubber(fs, path, () => users.saveAgain()));
   const tokens = new Tokens(
     users,
     system.timeOfDay,
@@ -195,21 +195,21 @@ function buildAccess(
 
   const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
   const rules = guardRules(options.listening, options);
-  const guard = new Guard({
+  const guard = new AuthGuard({
     ...rules,
     authenticator,
     authority: () => authority,
     checkedLater: pathsWhere(({ check }) => check !== "atStart"),
     onRefused: connectionLog(log, "call refused", null),
   });
-  const rights = new Rights(guard, node, machine, users);
+  const rights = new Authorizer(guard, node, machine, users);
   if (!rules.arePeersProven) warnOfUnprovenPeers(log, rights, users);
   return { guard, users, tokens, rights, needsSecret };
 }
 
 /** Returns what the services of raft.proto need. */
 function nativeContext(
-  server: ServerProcess,
+  server: MemberProcess,
   { fs, identity }: MemberFiles,
   { node, machine, capacity, routing }: Engine,
   { guard, users, rights, needsSecret }: Access,
@@ -270,7 +270,7 @@ function nativeContext(
 }
 
 /** Warns once, as soon as authentication is enabled: an operator then expects the cluster to be closed. */
-function warnOfUnprovenPeers(log: Logger, rights: Rights, users: KnownUsers): void {
+function warnOfUnprovenPeers(log: Logger, rights: Authorizer, users: KnownUsers): void {
   const warn = (): void => {
     if (!users.auth.isEnabled) return;
     log.warn(

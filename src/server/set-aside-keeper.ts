@@ -27,14 +27,14 @@ import { listServers, serverFiles, type ServerFiles } from "../engine/storage/se
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import { discardRemoved, listRemoved } from "./lifecycle/facts/own-files.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 import type { KeptDirectory } from "./recording/incidents.ts";
 import { copyOf } from "../engine/kv/store/value-copy.ts";
 
 const POLL_MS = 1000;
 /** The pause after finding no set-aside files, or after failing to verify their replacement. */
 const RETRY_MS = 10_000;
-const KEPT_MS = 24 * 60 * 60 * 1000;
+const RETENTION_MS = 24 * 60 * 60 * 1000;
 const KEPT_DIRECTORIES = 2;
 /**
  * Matches set-aside data directories, from own-files.ts, etcd-files/member-directory.ts and
@@ -50,25 +50,26 @@ interface FormerFiles extends KeptDirectory {
 }
 
 export class SetAsideKeeper {
-  readonly #process: ServerProcess;
+  readonly #process: MemberProcess;
   readonly #member: MemberFiles;
   readonly #engine: Pick<Engine, "node" | "machine">;
   readonly #files: ServerFiles;
   /** When this process has first seen each directory. */
   readonly #seenMs = new Map<string, number>();
   /** The segments already verified in the current pass over the checkpoint. */
-  readonly #proven = new Set<string>();
+  readonly #verifiedSegments = new Set<string>();
   /** Whether the member's values were all found intact, so that it needs none from the set-aside files. */
   #isComplete = false;
   /** The set-aside directories, by path. */
-  #former = new Map<string, FormerFiles>();
+  #directories = new Map<string, FormerFiles>();
 
-  constructor(process: ServerProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
+  constructor(process: MemberProcess, member: MemberFiles, engine: Pick<Engine, "node" | "machine">) {
     this.#process = process;
     this.#member = member;
     this.#engine = engine;
     this.#files = serverFiles(process.options.stateDirectory, process.options.id);
-    process.incidents.keptDirectories = () => [...this.#former.values()].filter((each) => this.#isKept(each));
+    process.incidents.keptDirectories = () =>
+      [...this.#directories.values()].filter((each) => this.#isKept(each));
   }
 
   /**
@@ -82,7 +83,7 @@ export class SetAsideKeeper {
     const found = new Map<string, FormerFiles>();
     const add = (path: string, kind: KeptDirectory["kind"], clusterId: string | null): void => {
       const read = (): Promise<readonly FormerHistory[]> => historiesIn(fs, path, clusterId);
-      found.set(path, this.#former.get(path) ?? { path, kind, read, histories: null });
+      found.set(path, this.#directories.get(path) ?? { path, kind, read, histories: null });
     };
     for (const name of (await fs.listDirectory(stateDir)) ?? []) {
       const match = FORMER_DIRECTORY.exec(name);
@@ -95,7 +96,7 @@ export class SetAsideKeeper {
       if (showsLostEnd(fs, aside)) add(aside.stateDir, "lostEnd", null);
       else if (fs.exists(aside.stateFile)) add(aside.stateDir, "writes", identity.clusterId);
     }
-    this.#former = found;
+    this.#directories = found;
   }
 
   #isKept({ path, kind, histories }: FormerFiles): boolean {
@@ -116,7 +117,7 @@ export class SetAsideKeeper {
     const { log, system, incidents } = this.#process;
     const { intent, stateDirectory } = this.#process.options;
     await this.list();
-    for (const each of this.#former.values()) each.histories ??= await each.read().catch(nullIfExpected);
+    for (const each of this.#directories.values()) each.histories ??= await each.read().catch(nullIfExpected);
     const removed =
       intent.kind === "automatic"
         ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
@@ -132,23 +133,23 @@ export class SetAsideKeeper {
     const { abstains, configuration, leaderId } = this.#engine.node.status();
     const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
-      nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= KEPT_MS;
-    const mayGo = ({ stateDir }: ServerFiles): boolean =>
+      nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= RETENTION_MS;
+    const mayDelete = ({ stateDir }: ServerFiles): boolean =>
       !incidents.keptDirectories().some(({ path }) => path === stateDir);
     const unwanted = all
       .filter((each, at) => needsSpace || at < all.length - KEPT_DIRECTORIES || isOld(each))
       .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each))
-      .filter(mayGo);
+      .filter(mayDelete);
     if (leaderId === null || (abstains && !needsSpace) || (unwanted.length === 0 && this.#isComplete))
       return POLL_MS;
     const isProven = await (abstains
-      ? isLeaderIntact(this.#process, this.#member, this.#engine.node, this.#proven)
+      ? isLeaderIntact(this.#process, this.#member, this.#engine.node, this.#verifiedSegments)
       : this.#isOwnStateIntact());
     if (!isProven || stop.aborted) return RETRY_MS;
     this.#isComplete = !abstains;
-    this.#proven.clear();
+    this.#verifiedSegments.clear();
     // Check again: the member has caught up meanwhile, which may reveal that the histories diverge.
-    for (const aside of unwanted.filter(mayGo)) {
+    for (const aside of unwanted.filter(mayDelete)) {
       if (removed.includes(aside)) await discardRemoved(fs, aside);
       else await discardSetAside(fs, aside, "verifiedCopy");
       this.#seenMs.delete(aside.stateDir);
@@ -161,7 +162,7 @@ export class SetAsideKeeper {
 
   async #isOwnStateIntact(): Promise<boolean> {
     const { node, machine } = this.#engine;
-    const damaged = await damagedValuesOf(localSource(this.#member.fs, this.#files), this.#proven);
+    const damaged = await damagedValuesOf(localSource(this.#member.fs, this.#files), this.#verifiedSegments);
     // Reading a damaged value begins its repair.
     for (const name of damaged) copyOf(machine.store, name);
     return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
@@ -184,14 +185,14 @@ async function historiesIn(
 
 /** Resolves to whether the leader's checkpoint has every value, for a member that has no space to receive it first. Rejects with RaftKvError. */
 export async function isLeaderIntact(
-  { authenticator, addresses }: ServerProcess,
+  { authenticator, addresses }: MemberProcess,
   { identity }: MemberFiles,
   node: Engine["node"],
-  proven: Set<string>,
+  verifiedSegments: Set<string>,
 ): Promise<boolean> {
   const { leaderId, configuration } = node.status();
   const leader = leaderId === null ? null : memberOf(configuration, leaderId);
   if (leader === null) return false;
   using remote = remoteSource(authenticator.asServer, addresses.reached(leader), identity.clusterId);
-  return (await damagedValuesOf(remote.source, proven)).length === 0;
+  return (await damagedValuesOf(remote.source, verifiedSegments)).length === 0;
 }

@@ -6,7 +6,7 @@
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
-import { checkPeer, HOW_TO_SHARE } from "../api/peer/peer-check.ts";
+import { checkPeer, PEER_AUTH_HINT } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { NewServer } from "./lifecycle/steps/new-server.ts";
 
@@ -25,7 +25,7 @@ export async function fetchSecret(
     await makeDirectoryDurably(fs, stateDirectory);
     system.secretFile.copy(member.secretPath, secretPath);
   } catch (error) {
-    const message = `the secret of the cluster was not copied. For authentication, ${HOW_TO_SHARE}`;
+    const message = `the secret of the cluster was not copied. For authentication, ${PEER_AUTH_HINT}`;
     if (!hasWarned) createLogger("server", String(id)).warn(message, { error });
     hasWarned = true;
   }

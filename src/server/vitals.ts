@@ -4,11 +4,11 @@ import { QUOTAS, RATES } from "../engine/kv/limits.ts";
 import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
-import type { ServerProcess } from "./options.ts";
+import type { MemberProcess } from "./options.ts";
 
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function vitalsOf(
-  { options, metrics, syncs, certificates, system, incidents }: ServerProcess,
+  { options, metrics, syncs, certificates, system, incidents }: MemberProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitTally,
 ): Vitals | null {

@@ -5,7 +5,7 @@ import type { TraceEvent } from "./trace.ts";
 import type { Timeline } from "./world/timeline.ts";
 
 /** What all parts of a simulated cluster share. */
-export interface Environment {
+export interface SimEnvironment {
   readonly timeline: Timeline;
   /** The only source of randomness. */
   readonly random: Random;

@@ -2,7 +2,7 @@
  * The settings of one simulated run. Every seed draws its own sizes, speeds and faults, and disables most faults: some
  * bugs never show while another fault is active ("swarm testing", Groce et al., 2012).
  */
-import type { Retention } from "../base/config/retention.ts";
+import type { AutoCompactionRetention } from "../base/config/retention.ts";
 import { Random } from "../base/random.ts";
 import { SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
 import type { StoreTuning } from "../engine/kv/store/tuning.ts";
@@ -16,7 +16,7 @@ import {
   OUTAGES,
   PARTITIONS,
   RESIZING_FAULTS,
-  ROUND_ENDS,
+  ROUND_OUTCOMES,
   STANDBY_FAULTS,
   type LifecycleFault,
   type LifecycleKind,
@@ -79,7 +79,7 @@ export interface SimulationSettings {
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
   /** The auto-compaction policy. If set, it replaces `history` from cluster version 2 on. */
-  readonly retention: Retention | null;
+  readonly retention: AutoCompactionRetention | null;
   /** Clients that watch, that hold leases, that read old revisions and compact, and that change users and roles. */
   readonly watchers: number;
   readonly leaseholders: number;
@@ -146,7 +146,7 @@ export const NEVER_US = 3_600_000_000;
 /** A server can be replaced from this cluster size on: the others are a majority without it. */
 export const MIN_SERVERS_TO_REPLACE_ONE = 3;
 
-const RETENTIONS: readonly [Retention, Retention] = [
+const RETENTIONS: readonly [AutoCompactionRetention, AutoCompactionRetention] = [
   { mode: "periodic", ms: 1000 },
   { mode: "revision", revisions: 10 },
 ];
@@ -264,7 +264,7 @@ export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly 
 
 /** Returns everything that can happen with these settings, and so must happen in some of many seeds. */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
-  if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_ENDS];
+  if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_OUTCOMES];
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;
   const membership = faults.includes("membership");
   const transfer = faults.includes("transfer");

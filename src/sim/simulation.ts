@@ -20,17 +20,17 @@ import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
 import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
-import { describeOperation, History } from "./linearizability/history.ts";
+import { describeOperation, OperationHistory } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
 import { enabledFaults, settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "./settings.ts";
-import { PHASE, Trace, type TraceEvent } from "./trace.ts";
+import { PHASE, SimTrace, type TraceEvent } from "./trace.ts";
 import { administrate } from "./world/clients/administrator.ts";
 import { SimClient, type ClientKind } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { contend } from "./world/clients/contender.ts";
 import { DirectClient } from "./world/clients/direct-client.ts";
 import { SimFrontend } from "./world/clients/frontend.ts";
-import { readHistory } from "./world/clients/historian.ts";
+import { runHistoryReader } from "./world/clients/historian.ts";
 import { holdLeases } from "./world/clients/leaseholder.ts";
 import { changeRanges } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
@@ -90,9 +90,9 @@ class Simulation {
   readonly #seed: number;
   readonly #settings: SimulationSettings;
   readonly #timeline = new Timeline();
-  readonly #trace: Trace;
+  readonly #trace: SimTrace;
   readonly #onStep: SimulationOptions["onStep"];
-  readonly #history = new History();
+  readonly #history = new OperationHistory();
   readonly #cluster: SimCluster;
   #randomFaults: RandomFaults | null = null;
   /** The server in which the last event ran. */
@@ -103,7 +103,7 @@ class Simulation {
   constructor({ seed, settings = settingsOf(seed), onTrace, onStep }: SimulationOptions) {
     this.#seed = seed;
     this.#settings = settings;
-    this.#trace = new Trace(onTrace ?? null);
+    this.#trace = new SimTrace(onTrace ?? null);
     this.#onStep = onStep;
     this.#cluster = this.#createCluster(new Random(seed, 2));
   }
@@ -122,8 +122,8 @@ class Simulation {
     };
     return createCluster(environment, {
       onRan: (server) => (this.#lastRun = server),
-      onCrashPoint: (server, point) => this.#randomFaults?.reached(server, point),
-      onRefused: (server) => this.#randomFaults?.refused(server),
+      onCrashPoint: (server, point) => this.#randomFaults?.onCrashPoint(server, point),
+      onRefused: (server) => this.#randomFaults?.onStartRefused(server),
       onReplaced: (server) => this.#randomFaults?.replaced(server),
       onCaughtUp: (server) => this.#randomFaults?.caughtUp(server),
     });
@@ -205,7 +205,7 @@ class Simulation {
       ...range(leaseholders).map((id) =>
         begin(`leaseholder ${id}`, (client) => holdLeases(client, BigInt(1 + id * MAX_LEASES))),
       ),
-      ...range(historians).map((id) => begin(`historian ${id}`, readHistory)),
+      ...range(historians).map((id) => begin(`historian ${id}`, runHistoryReader)),
       ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, changeRanges)),
       ...range(contenders).map((id) => begin(`contender ${id}`, contend)),
@@ -250,7 +250,7 @@ class Simulation {
   #checkStep(server: SimServer): void {
     if (server.node === null) return;
     const { checks } = this.#cluster;
-    const status = checks.stepped(checks.wholeLogOf(server.node));
+    const status = checks.afterStep(checks.wholeLogOf(server.node));
     this.#trace.mix(server.id);
     this.#trace.mix(status.currentTerm);
     this.#trace.mix(status.commitIndex * 4096 + status.lastLogIndex);

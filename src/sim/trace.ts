@@ -17,7 +17,7 @@ export interface TraceEvent {
 /** The subject of the event that begins a phase of a run. */
 export const PHASE = "phase";
 
-export class Trace {
+export class SimTrace {
   readonly #onEvent: ((event: TraceEvent) => void) | null;
   // `| 0` keeps both halves of the hash signed 32-bit integers. JavaScriptCore would store larger ones as floats.
   #high = 0x811c9dc5 | 0;

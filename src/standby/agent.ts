@@ -4,49 +4,49 @@
  * If several agents run, one holds the exclusive right to write (claim.ts), and the others wait until it stops
  * reporting.
  */
-import { Condition } from "../backup/agent/condition.ts";
+import { ConditionVariable } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { expectedError, RaftKvError } from "../base/errors.ts";
-import { isNamed } from "../client-core/meaning.ts";
+import { hasErrorName } from "../client-core/meaning.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { align } from "./alignment.ts";
-import { refusal, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
-import { Claim } from "./claim.ts";
+import { planCatchUp } from "./alignment.ts";
+import { followRefusal, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
+import { StandbyClaim } from "./claim.ts";
 import { notesOf } from "./notes.ts";
-import { fenceOf } from "./rpc/fence.ts";
-import { isPassing, type Link } from "./rpc/link.ts";
-import type { FollowParts } from "./parts.ts";
+import { fenceIdOf } from "./rpc/fence.ts";
+import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
+import type { FollowDependencies } from "./parts.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
-import { Session } from "./session.ts";
-import { connectSource, requireSource, sourceSideOf } from "./source.ts";
+import { FollowSession } from "./session.ts";
+import { connectSource, requireSource, sourceAccessOf } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
-import { keepComparing, keepFence, keepLeases, keepMembers, keepUsers } from "./upkeep.ts";
+import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./upkeep.ts";
 
 const POLL_MS = 250;
 /** If the holder of the claim writes nothing for this long, another agent takes the claim. A takeover has a longer timeout. */
-const SILENCE_MS = 3000;
-const TAKEOVER_SILENCE_MS = 15_000;
+const CLAIM_TIMEOUT_MS = 3000;
+const TAKEOVER_CLAIM_TIMEOUT_MS = 15_000;
 /** Retries at startup are slow, because each may log in at the source, which adds an entry to etcd's log. */
 const BEGIN_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
-const STOP_MS = 1000;
+const STOP_TIMEOUT_MS = 1000;
 /** If the budget's debt for log entries exceeds this, the agent is being restarted in a loop: a few starts need fewer logins. */
-const LOGINS_MS = 20_000;
+const RESTART_LOOP_DEBT_MS = 20_000;
 
-export class Agent {
-  readonly #parts: FollowParts;
+export class StandbyAgent {
+  readonly #parts: FollowDependencies;
   readonly #standby: StandbyClient;
-  readonly #condition: Condition;
+  readonly #condition: ConditionVariable;
   readonly #failures: FailureLog;
   readonly #fence = new FenceWatch();
-  #claim: Claim | null = null;
-  #source: Link | null = null;
+  #claim: StandbyClaim | null = null;
+  #source: ClusterLink | null = null;
 
-  constructor(parts: FollowParts) {
+  constructor(parts: FollowDependencies) {
     this.#parts = parts;
     this.#standby = new StandbyClient(parts);
-    this.#condition = new Condition(parts.clock);
+    this.#condition = new ConditionVariable(parts.clock);
     this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
   }
 
@@ -62,7 +62,8 @@ export class Agent {
         return await this.#tryToBegin();
       } catch (error) {
         const restMs = backoffMs(BEGIN_BACKOFF, attempts);
-        if (!isPassing(error) || this.#condition.hasEnded() || clock.nowMs() + restMs >= endMs) throw error;
+        if (!isTransientFailure(error) || this.#condition.hasEnded() || clock.nowMs() + restMs >= endMs)
+          throw error;
         await this.#condition.pause(restMs);
       }
     }
@@ -76,13 +77,13 @@ export class Agent {
     const isKnown = [...followed, ...advertised].some((address) => parts.source.addresses.includes(address));
     // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
     if (isKnown && state?.isOpen === true) return;
-    if (state?.isOpen === true) throw notEmpty("has taken over, and is no standby any more");
+    if (state?.isOpen === true) throw notEmptyError("has taken over, and is no standby any more");
     // An agent that is restarted in a loop must not log in each time.
-    if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > LOGINS_MS)) return;
+    if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > RESTART_LOOP_DEBT_MS)) return;
     // A standby with an alarm or a full disk cannot store data, so the agent does not call the source.
     if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
-      if (isPassing(error) && isKnown) return null;
+      if (isTransientFailure(error) && isKnown) return null;
       throw error;
     });
     if (source === null || isKnown) return;
@@ -93,9 +94,10 @@ export class Agent {
     if (state !== null) return;
     try {
       const notes = { source: { addresses: parts.source.addresses, clusterId: source.clusterId } };
-      this.#claim = await Claim.take(parts, this.#standby, null, notes);
+      this.#claim = await StandbyClaim.take(parts, this.#standby, null, notes);
     } catch (error) {
-      if (isNamed(error, "notEmpty")) throw notEmpty("is not empty: it has keys, a history, leases or users");
+      if (hasErrorName(error, "notEmpty"))
+        throw notEmptyError("is not empty: it has keys, a history, leases or users");
       // The error is harmless if another agent has made the cluster a standby at the same time.
       if ((await this.#standby.read()).state === null) throw error;
     }
@@ -104,11 +106,11 @@ export class Agent {
   /** Follows the source, and retries after failures. Resolves after `stop`, or when the standby has taken over. */
   async run(): Promise<void> {
     const { source, log } = this.#parts;
-    source.budget.isRationed = true;
-    void this.#fence.run(this.#parts, fenceOf(this.#standby.clusterId), this.#condition);
+    source.budget.isThrottled = true;
+    void this.#fence.run(this.#parts, fenceIdOf(this.#standby.clusterId), this.#condition);
     while (!this.#condition.hasEnded()) {
       try {
-        const state = await this.#untilVacant();
+        const state = await this.#waitUntilClaimable();
         if (state.isOpen) break;
         await this.#follow(state);
       } catch (error) {
@@ -126,7 +128,7 @@ export class Agent {
 
   async stop(): Promise<void> {
     this.#condition.end();
-    const timer = this.#parts.clock.setTimer(STOP_MS, () => this.#standby[Symbol.dispose]());
+    const timer = this.#parts.clock.setTimer(STOP_TIMEOUT_MS, () => this.#standby[Symbol.dispose]());
     const releasing = this.#claim?.release({ agent: { fault: '"raftkv follow run" was stopped' } });
     this.#source?.[Symbol.dispose]();
     await releasing;
@@ -134,12 +136,12 @@ export class Agent {
     this.#standby[Symbol.dispose]();
   }
 
-  async #untilVacant(): Promise<StandbyState> {
+  async #waitUntilClaimable(): Promise<StandbyState> {
     const { clock, log } = this.#parts;
     for (let [seen, seenMs] = ["", 0]; ; await this.#condition.pause(POLL_MS)) {
       const askedMs = clock.nowMs();
       const { state } = await this.#standby.read();
-      const isSlow = clock.nowMs() - askedMs > SILENCE_MS / 3;
+      const isSlow = clock.nowMs() - askedMs > CLAIM_TIMEOUT_MS / 3;
       if (state === null || this.#condition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { isIdle, reportedMs } = notesOf(state).agent;
@@ -147,7 +149,7 @@ export class Agent {
       if (phaseOf(state).name !== "sealed") this.#fence.isLifted = false;
       if (this.#fence.isLifted) {
         this.#claim?.[Symbol.dispose]();
-        this.#claim = await Claim.take(this.#parts, this.#standby, state);
+        this.#claim = await StandbyClaim.take(this.#parts, this.#standby, state);
         await this.#claim.save({}, { kind: "changed" });
         continue;
       }
@@ -156,7 +158,7 @@ export class Agent {
       const isReleased = isIdle && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#claim?.agent) return state;
 
-      const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_SILENCE_MS : SILENCE_MS;
+      const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_CLAIM_TIMEOUT_MS : CLAIM_TIMEOUT_MS;
       const step = `${state.agent} ${state.sequence}`;
       // An old report alone is not enough: clocks may differ, and a slow standby may have delayed the other agent.
       const isOverdue = state.timeMs - reportedMs > silenceMs && askedMs - seenMs > silenceMs / 2;
@@ -170,7 +172,7 @@ export class Agent {
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#parts;
     this.#claim?.[Symbol.dispose]();
-    const claim = (this.#claim = await Claim.take(parts, this.#standby, state));
+    const claim = (this.#claim = await StandbyClaim.take(parts, this.#standby, state));
     try {
       const { budget } = parts.source;
       // "follow run --reload" ends the wait, by taking the claim.
@@ -181,49 +183,57 @@ export class Agent {
         !this.#condition.hasEnded()
       )
         await this.#condition.pause(POLL_MS);
-      await claim.requireRoom();
+      await claim.requireFreeSpace();
       using source = (this.#source = await connectSource(
-        sourceSideOf(parts, state),
+        sourceAccessOf(parts, state),
         parts.clock,
         this.#condition,
       ));
       budget.sessionBegun();
       await claim.save();
-      const { start, prepare } = await align({ parts, source, claim });
-      const session = new Session({ parts, source, claim }, start);
-      await session.run(prepare, keepLeases, keepUsers, keepMembers, keepComparing, keepFence, async () => {
-        parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
-        await session.pause(SILENCE_MS);
-        this.#failures.succeeded();
-        await session.pause(Infinity);
-      });
+      const { start, prepare } = await planCatchUp({ parts, source, claim });
+      const session = new FollowSession({ parts, source, claim }, start);
+      await session.run(
+        prepare,
+        pollLeases,
+        pollUsers,
+        pollSourceMembers,
+        comparePeriodically,
+        pollFence,
+        async () => {
+          parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
+          await session.pause(CLAIM_TIMEOUT_MS);
+          this.#failures.succeeded();
+          await session.pause(Infinity);
+        },
+      );
     } catch (error) {
-      if (await this.#report(claim, expectedError(error))) throw error;
+      if (await this.#storeFailure(claim, expectedError(error))) throw error;
     }
   }
 
   /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent now holds the claim. */
-  async #report(claim: Claim, error: RaftKvError): Promise<boolean> {
+  async #storeFailure(claim: StandbyClaim, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
     if (await claim.release({ agent: { fault } })) return true;
-    const now = await this.#standby.require();
+    const now = await this.#standby.requireState();
     if (now.agent !== claim.agent) return false;
-    const next = (this.#claim = await Claim.take(this.#parts, this.#standby, now));
+    const next = (this.#claim = await StandbyClaim.take(this.#parts, this.#standby, now));
     const { phase } = claim;
     if (now.loads === claim.state.loads) {
-      next.note({ progress: { sourceRevision: claim.notes.progress.sourceRevision } });
+      next.updateNotes({ progress: { sourceRevision: claim.notes.progress.sourceRevision } });
       if (phase.name === "held") next.observe({ kind: "parted", reason: phase.reason });
       else if (phase.name !== "sealed") next.observe({ kind: "changed" });
     }
     // "misfit" means that a copied key has other revisions or another version than the standby would assign, so the
     // data differs.
-    if (isNamed(error, "misfit"))
-      next.note({ comparison: { differentRevision: now.revision, differentMember: "" } });
+    if (hasErrorName(error, "misfit"))
+      next.updateNotes({ comparison: { differentRevision: now.revision, differentMember: "" } });
     await next.release({ agent: { fault, sessionFault: claim.notes.agent.sessionFault } });
     return true;
   }
 }
 
-function notEmpty(what: string): RaftKvError {
-  return refusal(`the cluster at --address ${what}. Only a new cluster can become a standby`);
+function notEmptyError(what: string): RaftKvError {
+  return followRefusal(`the cluster at --address ${what}. Only a new cluster can become a standby`);
 }

@@ -4,74 +4,80 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, refusal } from "./rpc/calls.ts";
-import { alarmsOf, fenceOf } from "./rpc/fence.ts";
-import type { Connected } from "./claim.ts";
-import { continuationOf } from "./continuation.ts";
-import { catchUp, hold, keptData, load } from "./loading.ts";
-import { backlogBytes, hasSameLeader, positionOf } from "./rpc/position.ts";
-import type { Task } from "./session.ts";
+import { latestRevision, followRefusal } from "./rpc/calls.ts";
+import { corruptAlarmIds, fenceIdOf } from "./rpc/fence.ts";
+import type { FollowContext } from "./claim.ts";
+import { compareHistories } from "./continuation.ts";
+import { catchUpFromSnapshot, holdStandby, keepsDataError, load } from "./loading.ts";
+import { backlogBytes, hasSameLeader, readSourcePosition } from "./rpc/position.ts";
+import type { FollowTask } from "./session.ts";
 import { snapshotWaitMs } from "./snapshot.ts";
 import { requireSource } from "./source.ts";
-import { doubtUsers, hasUsers } from "./users.ts";
+import { invalidateUsersMark, hasUsers } from "./users.ts";
 
-const PARTED = "the source has another history than before, as after a restore";
+const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
 /** How a session begins: its watch delivers the revisions after `start`, and `prepare` brings the standby up to `start`. */
-interface Alignment {
+interface CatchUpPlan {
   readonly start: Revision;
-  readonly prepare: Task;
+  readonly prepare: FollowTask;
 }
 
 /** Checks the source's history, and chooses how to catch up. Rejects with RaftKvError if the standby cannot follow now. */
-export async function align(connected: Connected): Promise<Alignment> {
+export async function planCatchUp(connected: FollowContext): Promise<CatchUpPlan> {
   const { parts, source, claim } = connected;
-  if (claim.state.loads === 0) return bySnapshot(connected, (session) => load(session, "first"));
+  if (claim.state.loads === 0) return planWithSnapshot(connected, (session) => load(session, "first"));
   const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
   // If SOURCE also lists known members, another cluster at this address is a mistake. Otherwise it may be the restored
   // source.
-  const isBeside = !isMember(source.address) && parts.source.addresses.some(isMember);
-  await requireSource(parts, source, claim.state, "elsewhere", isBeside ? "source" : "stranger");
+  const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
+  await requireSource(parts, source, claim.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
   const latest = await latestRevision(source);
   if (latest !== claim.state.revision) await claim.save({}, { kind: "changed" });
-  const verdict = await continuationOf(source, claim);
+  const verdict = await compareHistories(source, claim);
   // A copy of the source, such as one restored for a drill, must neither stop the standby nor replace its data.
   if (verdict !== "continued") await requireSource(parts, source, claim.state, "stranger");
   if (verdict === "continued" ? await hasLostUsers(connected) : latest === 1)
-    throw hold(claim, "the source has come back empty");
-  if (verdict === "parted") throw hold(claim, PARTED);
+    throw holdStandby(claim, "the source has come back empty");
+  if (verdict === "parted") throw holdStandby(claim, DIVERGED_MESSAGE);
   if (verdict === "different") {
-    claim.note({ comparison: { differentRevision: claim.state.revision, differentMember: source.address } });
-    throw hold(claim, `the source at ${source.address} has the same changes, but other keys`);
+    claim.updateNotes({
+      comparison: { differentRevision: claim.state.revision, differentMember: source.address },
+    });
+    throw holdStandby(claim, `the source at ${source.address} has the same changes, but other keys`);
   }
-  claim.saw(latest);
-  return verdict === "compacted" ? afterCompaction(connected) : continuing(connected);
+  claim.noteSourceRevision(latest);
+  return verdict === "compacted" ? planAfterCompaction(connected) : planForSameHistory(connected);
 }
 
-async function afterCompaction(connected: Connected): Promise<Alignment> {
+async function planAfterCompaction(connected: FollowContext): Promise<CatchUpPlan> {
   const { claim } = connected;
   const { phase } = claim;
-  if (phase.name === "held") throw phase.reason ? refusal(phase.reason) : hold(claim, PARTED);
-  if (claim.notes.comparison.differentRevision > 0) throw keptData("a comparison has found a difference");
-  return bySnapshot(connected, (session) => load(session, "compacted"));
+  if (phase.name === "held")
+    throw phase.reason ? followRefusal(phase.reason) : holdStandby(claim, DIVERGED_MESSAGE);
+  if (claim.notes.comparison.differentRevision > 0)
+    throw keepsDataError("a comparison has found a difference");
+  return planWithSnapshot(connected, (session) => load(session, "compacted"));
 }
 
-async function continuing(connected: Connected): Promise<Alignment> {
+async function planForSameHistory(connected: FollowContext): Promise<CatchUpPlan> {
   const { parts, source, claim } = connected;
   const { position, revisionBytes } = claim.notes.progress;
-  const [own, now] = [claim.state.revision, await positionOf(source)];
+  const [own, now] = [claim.state.revision, await readSourcePosition(source)];
   claim.observe({ kind: "continued" });
   // The phase "held" does not record an unfinished takeover, so the fence at the source restores that fact.
-  if ((await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId))) claim.observe({ kind: "fencing" });
-  claim.note({ source: { addresses: parts.source.addresses } });
-  if (claim.phase.name === "following" && !hasSameLeader(position, now)) doubtUsers(connected);
+  if ((await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId)))
+    claim.observe({ kind: "fencing" });
+  claim.updateNotes({ source: { addresses: parts.source.addresses } });
+  if (claim.phase.name === "following" && !hasSameLeader(position, now)) invalidateUsersMark(connected);
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
-  if (bytes > parts.source.budget.allowance.backlogBytes) return bySnapshot(connected, catchUp);
+  if (bytes > parts.source.budget.allowance.backlogBytes)
+    return planWithSnapshot(connected, catchUpFromSnapshot);
   // Users are copied first, so that a revoked permission cannot be used to read the missed revisions.
   return { start: own, prepare: (session) => session.copyUsers("quick") };
 }
 
-async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignment> {
+async function planWithSnapshot(connected: FollowContext, prepare: FollowTask): Promise<CatchUpPlan> {
   const waitMs = await snapshotWaitMs(connected, "keys");
   if (waitMs <= 0) return { start: await latestRevision(connected.source), prepare };
   const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
@@ -83,6 +89,6 @@ async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignmen
 }
 
 /** Resolves to whether the source has lost all users. If it never had keys, that is the only sign that it was wiped. */
-async function hasLostUsers({ source, claim }: Connected): Promise<boolean> {
+async function hasLostUsers({ source, claim }: FollowContext): Promise<boolean> {
   return claim.state.revision === 1 && (await hasUsers(claim.standby)) && !(await hasUsers(source));
 }

@@ -6,17 +6,17 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
-import { bytesOf, type Changes } from "./rpc/changes.ts";
-import type { FollowParts } from "./parts.ts";
+import { revisionSize, type RevisionChanges } from "./rpc/changes.ts";
+import type { FollowDependencies } from "./parts.ts";
 
 const BATCHES_IN_MEMORY = 8;
 const MAX_FILE_BYTES = 1024 ** 3;
-const REVISION = 1;
-const ITEM = 2;
+const REVISION_FIELD = 1;
+const ITEM_FIELD = 2;
 
 /** The revisions that are written to the standby together. */
 interface Batch {
-  changes: Changes[];
+  changes: RevisionChanges[];
   bytes: number;
   /** The batch's offset in the temporary file, or null while the batch is in memory. */
   offset: number | null;
@@ -24,40 +24,40 @@ interface Batch {
 
 /** A queue of revisions that overflows into a temporary file. Its methods fail with RaftKvError. */
 export class Backlog implements AsyncDisposable {
-  readonly #parts: Pick<FollowParts, "stepBytes" | "createScratch">;
+  readonly #parts: Pick<FollowDependencies, "stepBytes" | "createScratch">;
   readonly #batches: Batch[] = [];
-  /** The batch that `cut` has closed, which accepts no more revisions. */
-  #closed: Batch | undefined;
+  /** The batch that `closeBatch` has closed, which accepts no more revisions. */
+  #closedBatch: Batch | undefined;
   #file: ScratchFile | null = null;
 
-  constructor(parts: Pick<FollowParts, "stepBytes" | "createScratch">) {
+  constructor(parts: Pick<FollowDependencies, "stepBytes" | "createScratch">) {
     this.#parts = parts;
   }
 
-  get steps(): number {
+  get batchCount(): number {
     return this.#batches.length;
   }
 
   /** Appends one revision. Calls must not overlap. */
-  async add(changes: Changes): Promise<void> {
-    const [last, bytes] = [this.#batches.at(-1), bytesOf(changes)];
-    if (last !== undefined && last !== this.#closed && last.bytes + bytes <= this.#parts.stepBytes) {
+  async add(changes: RevisionChanges): Promise<void> {
+    const [last, bytes] = [this.#batches.at(-1), revisionSize(changes)];
+    if (last !== undefined && last !== this.#closedBatch && last.bytes + bytes <= this.#parts.stepBytes) {
       last.changes.push(changes);
       last.bytes += bytes;
       return;
     }
     this.#batches.push({ changes: [changes], bytes, offset: null });
     if (last === undefined) await this[Symbol.asyncDispose]();
-    else if (this.steps > BATCHES_IN_MEMORY) await this.#spill(last);
+    else if (this.batchCount > BATCHES_IN_MEMORY) await this.#spill(last);
   }
 
   /** Closes the last batch, so that later revisions begin a new one. Returns the number of batches. */
-  cut(): number {
-    this.#closed = this.#batches.at(-1);
-    return this.steps;
+  closeBatch(): number {
+    this.#closedBatch = this.#batches.at(-1);
+    return this.batchCount;
   }
 
-  take(): readonly Changes[] {
+  take(): readonly RevisionChanges[] {
     const batch = this.#batches.shift();
     if (batch === undefined || batch.offset === null) return batch?.changes ?? [];
     const bytes = Buffer.allocUnsafe(batch.bytes);
@@ -65,7 +65,8 @@ export class Backlog implements AsyncDisposable {
       throw new RaftKvError("io", "a temporary file does not have what was written");
     const cursor = new MessageCursor(bytes);
     for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-      if (tag === integerTag(REVISION)) batch.changes.push({ revision: cursor.wideInteger(), items: [] });
+      if (tag === integerTag(REVISION_FIELD))
+        batch.changes.push({ revision: cursor.wideInteger(), items: [] });
       else batch.changes.at(-1)?.items.push(cursor.view());
     }
     return batch.changes;
@@ -89,6 +90,6 @@ export class Backlog implements AsyncDisposable {
   }
 }
 
-function fieldsOf({ revision, items }: Changes): readonly Field[] {
-  return [[REVISION, revision], ...items.map((item): Field => [ITEM, item])];
+function fieldsOf({ revision, items }: RevisionChanges): readonly Field[] {
+  return [[REVISION_FIELD, revision], ...items.map((item): Field => [ITEM_FIELD, item])];
 }

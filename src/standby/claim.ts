@@ -7,60 +7,60 @@
  * that, the reply shows its revisions. If it arrives later, the standby refuses it, because 71 no longer holds the
  * claim.
  */
-import { Condition } from "../backup/agent/condition.ts";
+import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
-import { isNamed } from "../client-core/meaning.ts";
+import { hasErrorName } from "../client-core/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
-import { codecOf } from "../net/wire/definition.ts";
+import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../client-core/rpcs.ts";
-import { CALL_MS, LONG_CALL_MS, type Link } from "./rpc/link.ts";
-import type { FollowParts } from "./parts.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
+import { LINK_CALL_TIMEOUT_MS, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
+import type { FollowDependencies } from "./parts.ts";
 import { notesOf, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
-import { nextPhase, type Observation, type Phase } from "./phase.ts";
+import { nextPhase, type PhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
-const TAKE_STEP = rpc("raft.Standby", "TakeStep");
-const REPORT_MS = 1000;
+const TAKE_STEP = typedRpc("raft.Standby", "TakeStep");
+const HEARTBEAT_MS = 1000;
 /** The extra timeout for each staged chunk of a large write. The members answer no other step while they apply the chunks. */
 const MS_PER_PART = 1000;
-const SEIZE_ATTEMPTS = 10;
+const CLAIM_ATTEMPTS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
 const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
 
 /** A claim with a connection to the source. */
-export interface Connected<C = Claim> {
-  readonly parts: FollowParts;
-  readonly source: Link;
+export interface FollowContext<C = StandbyClaim> {
+  readonly parts: FollowDependencies;
+  readonly source: ClusterLink;
   readonly claim: C;
 }
 
-/** A read-only `Connected`, for checks that need not hold the claim. */
-export type Looking = Connected<Pick<Claim, "state" | "notes">>;
+/** A read-only `FollowContext`, for checks that need not hold the claim. */
+export type ReadOnlyFollowContext = FollowContext<Pick<StandbyClaim, "state" | "notes">>;
 
-export class Claim implements Disposable {
+export class StandbyClaim implements Disposable {
   readonly standby: StandbyClient;
   readonly agent: number;
   /** Why the claim has ended, or null while it is valid. */
   failure: RaftKvError | null = null;
-  readonly #parts: FollowParts;
-  readonly #reports: Condition;
+  readonly #parts: FollowDependencies;
+  readonly #reports: ConditionVariable;
   #state: StandbyState | null = null;
   #notes: Notes = notesOf(null);
   /** The standby's wall-clock time minus the local clock. */
   #offsetMs = 0;
   #lastStep: Promise<unknown> = Promise.resolve();
 
-  private constructor(parts: FollowParts, standby: StandbyClient) {
+  private constructor(parts: FollowDependencies, standby: StandbyClient) {
     this.#parts = parts;
     this.standby = standby;
     this.agent = parts.newAgentId();
-    this.#reports = new Condition(parts.clock);
+    this.#reports = new ConditionVariable(parts.clock);
   }
 
   /**
@@ -68,17 +68,17 @@ export class Claim implements Disposable {
    * with RaftKvError.
    */
   static async take(
-    parts: FollowParts,
+    parts: FollowDependencies,
     standby: StandbyClient,
     former: StandbyState | null,
     update: NotesUpdate = {},
-  ): Promise<Claim> {
-    const claim = new Claim(parts, standby);
-    await claim.step({ action: "claim", formerAgent: former?.agent ?? 0 });
+  ): Promise<StandbyClaim> {
+    const claim = new StandbyClaim(parts, standby);
+    await claim.writeStep({ action: "claim", formerAgent: former?.agent ?? 0 });
     claim.#notes = notesOf(claim.state);
     const { cost, reportedMs } = claim.notes.agent;
     if (cost) parts.source.budget.resume(cost, Math.max(0, claim.timeMs - reportedMs));
-    claim.note({ agent: { isIdle: false } });
+    claim.updateNotes({ agent: { isIdle: false } });
     await claim.save(update, { kind: "loadGivenUp" });
     void claim.#keepReporting().catch(nullIfExpected);
     return claim;
@@ -88,13 +88,13 @@ export class Claim implements Disposable {
    * Takes the claim for an operator's command, with retries: a running agent takes a new claim for each of its
    * attempts, and can do so between this method's read and its write.
    */
-  static async seize(parts: FollowParts, standby: StandbyClient): Promise<Claim> {
+  static async takeWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyClaim> {
     for (let attempts = 1; ; attempts++) {
-      const former = await standby.require();
+      const former = await standby.requireState();
       try {
-        return await Claim.take(parts, standby, former);
+        return await StandbyClaim.take(parts, standby, former);
       } catch (error) {
-        if (attempts === SEIZE_ATTEMPTS || (await standby.require()).agent === former.agent) throw error;
+        if (attempts === CLAIM_ATTEMPTS || (await standby.requireState()).agent === former.agent) throw error;
       }
     }
   }
@@ -118,32 +118,33 @@ export class Claim implements Disposable {
     return Math.floor(this.#parts.clock.nowMs() + this.#offsetMs);
   }
 
-  note(update: NotesUpdate): void {
+  updateNotes(update: NotesUpdate): void {
     this.#notes = updatedNotes(this.#notes, update);
   }
 
-  observe(observation: Observation | undefined): void {
+  observe(observation: PhaseEvent | undefined): void {
     if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
   }
 
   /** Records that the source has reached this revision. A sealed standby that lacks it goes back to the phase "fenced". */
-  saw(sourceRevision: Revision): void {
-    if (sourceRevision > this.notes.progress.sourceRevision) this.note({ progress: { sourceRevision } });
+  noteSourceRevision(sourceRevision: Revision): void {
+    if (sourceRevision > this.notes.progress.sourceRevision)
+      this.updateNotes({ progress: { sourceRevision } });
     if (sourceRevision > this.state.revision) this.observe({ kind: "changed" });
   }
 
-  save(update: NotesUpdate = {}, observation?: Observation): Promise<void> {
-    this.note(update);
+  save(update: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
+    this.updateNotes(update);
     this.observe(observation);
-    return this.step({});
+    return this.writeStep({});
   }
 
   /** Rejects with RaftKvError if the standby has no free space, so that no data is fetched from the source in vain. */
-  async requireRoom(): Promise<void> {
+  async requireFreeSpace(): Promise<void> {
     try {
-      await this.step({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
+      await this.writeStep({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
     } catch (error) {
-      if (!isNamed(error, "noSpace")) throw error;
+      if (!hasErrorName(error, "noSpace")) throw error;
       const advice =
         'Raise its quota or free its disk. If the source has shrunk, run "raftkv follow run --reload"';
       throw new RaftKvError("failedPrecondition", `${expectedError(error).message}. ${advice}`);
@@ -154,7 +155,7 @@ export class Claim implements Disposable {
    * Writes one step to the standby, after all earlier ones. `outcome` and `observation` change the notes only if the
    * write succeeds. Rejects with RaftKvError.
    */
-  step(step: Step, outcome: NotesUpdate = {}, observation?: Observation): Promise<void> {
+  writeStep(step: Step, outcome: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
     assert(
       (step.action === "load") === (observation?.kind === "loaded"),
       "a load and its phase are stored together",
@@ -163,7 +164,7 @@ export class Claim implements Disposable {
       (step.action === "open") === (observation?.kind === "opened"),
       "an opening and its phase are stored together",
     );
-    const taken = this.#lastStep.then(() => this.#take(step, outcome, observation));
+    const taken = this.#lastStep.then(() => this.#sendStep(step, outcome, observation));
     this.#lastStep = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
     return taken;
   }
@@ -176,7 +177,7 @@ export class Claim implements Disposable {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
     for (const item of items) {
       if (bytes >= this.#parts.stepBytes) {
-        await this.step({ action: "stage", items: Buffer.concat(part) });
+        await this.writeStep({ action: "stage", items: Buffer.concat(part) });
         [part, bytes, parts] = [[], 0, parts + 1];
       }
       part.push(item);
@@ -188,10 +189,10 @@ export class Claim implements Disposable {
   /** Gives up the claim, so that another agent can take it at once. Resolves to whether the notes were stored. */
   async release(
     update: NotesUpdate = {},
-    observation: Observation = { kind: "loadGivenUp" },
+    observation: PhaseEvent = { kind: "loadGivenUp" },
   ): Promise<boolean> {
     this.#reports.end();
-    this.note(update);
+    this.updateNotes(update);
     const saving = this.save({ agent: { isIdle: true } }, observation);
     this.#lastStep = this.#lastStep.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfExpected)) !== null;
@@ -202,7 +203,7 @@ export class Claim implements Disposable {
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
-  async #take(step: Step, outcome: NotesUpdate, observation: Observation | undefined): Promise<void> {
+  async #sendStep(step: Step, outcome: NotesUpdate, observation: PhaseEvent | undefined): Promise<void> {
     if (this.failure !== null) throw this.failure;
     const { agent, standby } = this;
     const { clock, patienceMs, source } = this.#parts;
@@ -210,7 +211,7 @@ export class Claim implements Disposable {
     // The standby ignores the notes of a "claim" step, so the budget must not count its totals as saved.
     const cost = step.action === "claim" ? null : source.budget.save();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
-    const notes = codecOf("raft.StandbyNotes")
+    const notes = raftCodecOf("raft.StandbyNotes")
       .encode({ ...stored, cost, reportedMs: this.timeMs })
       .toString("base64");
     const sequence = (this.#state?.sequence ?? 0) + 1;
@@ -219,7 +220,7 @@ export class Claim implements Disposable {
       step: encodeStep({ ...EMPTY_STEP, ...step, agent, sequence, notes }),
     };
     const applyingMs = MS_PER_PART * (step.parts ?? 0);
-    const timeoutMs = applyingMs + (step.items === undefined ? CALL_MS : LONG_CALL_MS);
+    const timeoutMs = applyingMs + (step.items === undefined ? LINK_CALL_TIMEOUT_MS : LONG_CALL_TIMEOUT_MS);
     const { state } = await standby.atMember(
       (link) => link.call(TAKE_STEP, request, timeoutMs),
       patienceMs + applyingMs,
@@ -228,14 +229,14 @@ export class Claim implements Disposable {
       throw new RaftKvError("failedPrecondition", "another agent has claimed the standby");
     this.#state = state;
     this.#offsetMs = state.timeMs - clock.nowMs();
-    this.note(outcome);
+    this.updateNotes(outcome);
     this.observe(observation);
   }
 
   async #keepReporting(): Promise<void> {
     for (;;) {
       const { sequence } = this.state;
-      await this.#reports.pause(REPORT_MS);
+      await this.#reports.pause(HEARTBEAT_MS);
       if (this.#reports.hasEnded()) return;
       if (sequence === this.state.sequence) await this.save();
     }

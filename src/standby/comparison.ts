@@ -4,23 +4,23 @@
  */
 import type { Revision } from "../engine/kv/key-version.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { ALL_KEYS, type Callee } from "./rpc/calls.ts";
-import { costOf, isTooLarge, LONG_CALL_MS, type Link } from "./rpc/link.ts";
+import { ALL_KEYS_REQUEST, type RpcTarget } from "./rpc/calls.ts";
+import { keyReadCost, isTooLarge, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
 const PAGE_BYTES = 512 * 1024;
 const MAX_PAGE_KEYS = 2048;
 const FIRST_PAGE_KEYS = 64;
 
-export class Comparison {
+export class KeyspaceComparison {
   /** The first key that differs, or null if no difference has been found. */
   differentKey: Buffer | null = null;
   isOver = false;
-  readonly #source: Link;
-  readonly #standby: Callee;
-  #start: Buffer = ALL_KEYS.key;
+  readonly #source: ClusterLink;
+  readonly #standby: RpcTarget;
+  #start: Buffer = ALL_KEYS_REQUEST.key;
   #limit = FIRST_PAGE_KEYS;
 
-  constructor(source: Link, standby: Callee) {
+  constructor(source: ClusterLink, standby: RpcTarget) {
     this.#source = source;
     this.#standby = standby;
   }
@@ -47,25 +47,25 @@ export class Comparison {
   }
 
   async #comparePage(revision: Revision): Promise<void> {
-    const page = { ...ALL_KEYS, key: this.#start, revision, limit: this.#limit, serializable: true };
-    const { kvs: found, more } = await this.#standby.call(RPCS.range, page, LONG_CALL_MS);
+    const page = { ...ALL_KEYS_REQUEST, key: this.#start, revision, limit: this.#limit, serializable: true };
+    const { kvs: found, more } = await this.#standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
     const endAfter = (count: number): Buffer => {
       const last = more || count < found.length ? found[count - 1] : undefined;
-      return last === undefined ? ALL_KEYS.range_end : Buffer.concat([last.key, Buffer.of(0)]);
+      return last === undefined ? ALL_KEYS_REQUEST.range_end : Buffer.concat([last.key, Buffer.of(0)]);
     };
     // A page uses at most one second of the allowed read rate, because other clients under the same rate limit wait for
     // it.
     const rate = this.#source.budget?.ratesOf({ ...page, range_end: endAfter(found.length) }).bytes;
-    let room = Math.min(PAGE_BYTES, rate ?? Infinity);
-    const own = found.filter((each, at) => (room -= costOf(each)) >= 0 || at === 0);
+    let bytesLeft = Math.min(PAGE_BYTES, rate ?? Infinity);
+    const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);
     const end = endAfter(own.length);
     const theirs = await this.#source.read({ ...page, range_end: end, limit: own.length + 1 });
     let same = 0;
     while (same < theirs.length && Bun.deepEquals(theirs[same], own[same])) same += 1;
     const unequal = [theirs[same], own[same]].flatMap((each) => (each === undefined ? [] : [each.key]));
     this.differentKey = unequal.toSorted(Buffer.compare)[0] ?? null;
-    this.isOver = end === ALL_KEYS.range_end || this.differentKey !== null;
+    this.isOver = end === ALL_KEYS_REQUEST.range_end || this.differentKey !== null;
     this.#start = end;
-    this.#limit = Math.min(MAX_PAGE_KEYS, room < 0 ? own.length + 1 : 2 * this.#limit);
+    this.#limit = Math.min(MAX_PAGE_KEYS, bytesLeft < 0 ? own.length + 1 : 2 * this.#limit);
   }
 }

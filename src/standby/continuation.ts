@@ -11,21 +11,21 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
-import { changesAfter, Compacted } from "./rpc/changes.ts";
-import type { Claim } from "./claim.ts";
-import { Comparison } from "./comparison.ts";
-import type { Link } from "./rpc/link.ts";
-import { hasSameLeader, positionOf } from "./rpc/position.ts";
+import { changesAfter, WatchCompactedError } from "./rpc/changes.ts";
+import type { StandbyClaim } from "./claim.ts";
+import { KeyspaceComparison } from "./comparison.ts";
+import type { ClusterLink } from "./rpc/link.ts";
+import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 
 /** The number of the standby's last revisions whose changes are compared with the source. */
-const OVERLAP = 64;
+const COMPARED_REVISIONS = 64;
 /** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
 const KEYS_PER_REVISION = 4;
 /**
  * The time limit for comparing the last revisions, which large values or a rate limit can slow down. A restore causes
  * an election, so after an election the limit allows all reads, even with a source that is 50 ms away.
  */
-const OVERLAP_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
+const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
 /**
  * How the source's history relates to the standby's:
@@ -34,7 +34,7 @@ const OVERLAP_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
  * - "parted": the histories have diverged.
  * - "different": the last changes match, but other keys differ.
  */
-export type Continuation = "continued" | "compacted" | "parted" | "different";
+export type HistoryVerdict = "continued" | "compacted" | "parted" | "different";
 
 interface ChangedKey {
   readonly key: Buffer;
@@ -42,15 +42,19 @@ interface ChangedKey {
 }
 
 /** Compares the source's history with the standby's. Rejects with RaftKvError. */
-export async function continuationOf(source: Link, claim: Claim): Promise<Continuation> {
+export async function compareHistories(source: ClusterLink, claim: StandbyClaim): Promise<HistoryVerdict> {
   const { standby, state, notes } = claim;
   const latest = await latestRevision(source);
   if (source.clusterId !== notes.source.clusterId || latest < state.revision) return "parted";
-  const now = await positionOf(source);
+  const now = await readSourcePosition(source);
   const isSuspect = claim.phase.name === "held" || !hasSameLeader(notes.progress.position, now);
-  const overlap = await overlapOf(source, claim, OVERLAP_MS[isSuspect ? "otherLeader" : "sameLeader"]);
+  const overlap = await compareLastChanges(
+    source,
+    claim,
+    COMPARE_TIMEOUT_MS[isSuspect ? "otherLeader" : "sameLeader"],
+  );
   if (overlap === "differs") return "parted";
-  const comparison = new Comparison(source, standby);
+  const comparison = new KeyspaceComparison(source, standby);
   try {
     const needsAllKeys = overlap === "short" && isSuspect;
     if (await comparison.isEqual(state.revision, needsAllKeys ? "all" : "first")) return "continued";
@@ -64,26 +68,36 @@ export async function continuationOf(source: Link, claim: Claim): Promise<Contin
 }
 
 /**
- * Compares the standby's last changes with the source. "short" means that fewer than `OVERLAP` revisions were
+ * Compares the standby's last changes with the source. "short" means that fewer than `COMPARED_REVISIONS` revisions were
  * available. It reads single keys, because a watch of these revisions would make etcd decode all later ones, too.
  */
-async function overlapOf(source: Link, claim: Claim, ms: number): Promise<"long" | "short" | "differs"> {
+async function compareLastChanges(
+  source: ClusterLink,
+  claim: StandbyClaim,
+  ms: number,
+): Promise<"long" | "short" | "differs"> {
   const changed = await lastChangedKeys(claim);
   const endMs = claim.timeMs + ms;
-  let isCut = false;
+  let hasHitCompaction = false;
   for (const [count, { key, revision }] of changed.entries()) {
-    const isSame: boolean | null = isCut ? null : await isSameAt(source, claim, { key, revision });
-    isCut = isSame === null;
+    const isSame: boolean | null = hasHitCompaction ? null : await isSameAt(source, claim, { key, revision });
+    hasHitCompaction = isSame === null;
     // If the change is compacted, compare the key at the standby's current revision instead.
     const outcome = isSame ?? (await isSameAt(source, claim, { key, revision: claim.state.revision }));
     if (outcome === false) return "differs";
-    if (outcome === null || (count >= OVERLAP / 8 && claim.timeMs > endMs)) break;
+    if (outcome === null || (count >= COMPARED_REVISIONS / 8 && claim.timeMs > endMs)) break;
   }
-  return isCut || new Set(changed.map(({ revision }) => revision)).size < OVERLAP ? "short" : "long";
+  return hasHitCompaction || new Set(changed.map(({ revision }) => revision)).size < COMPARED_REVISIONS
+    ? "short"
+    : "long";
 }
 
 /** Resolves to whether both clusters have the same version of the key, or to null if the revision is compacted. */
-async function isSameAt(source: Link, { standby }: Claim, changed: ChangedKey): Promise<boolean | null> {
+async function isSameAt(
+  source: ClusterLink,
+  { standby }: StandbyClaim,
+  changed: ChangedKey,
+): Promise<boolean | null> {
   const request = { ...changed, serializable: true };
   try {
     const [theirs, own] = await Promise.all([source.read(request), standby.call(RPCS.range, request)]);
@@ -95,8 +109,8 @@ async function isSameAt(source: Link, { standby }: Claim, changed: ChangedKey): 
 }
 
 /** Resolves to some keys of each of the standby's last revisions, the newest first. */
-export function lastChangedKeys({ standby, state }: Claim): Promise<readonly ChangedKey[]> {
-  const after = Math.max(1, state.revision - OVERLAP, state.compactedRevision);
+export function lastChangedKeys({ standby, state }: StandbyClaim): Promise<readonly ChangedKey[]> {
+  const after = Math.max(1, state.revision - COMPARED_REVISIONS, state.compactedRevision);
   return standby.atMember(async (link) => {
     const changed: ChangedKey[] = [];
     if (after >= state.revision) return changed;
@@ -107,7 +121,7 @@ export function lastChangedKeys({ standby, state }: Claim): Promise<readonly Cha
         if (revision >= state.revision) break;
       }
     } catch (error) {
-      if (!(error instanceof Compacted)) throw error;
+      if (!(error instanceof WatchCompactedError)) throw error;
     }
     return changed;
   });

@@ -10,10 +10,10 @@
 import { crc32 } from "node:zlib";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
 import { RPCS } from "../client-core/rpcs.ts";
-import { ALL_KEYS, countKeys } from "./rpc/calls.ts";
-import type { Claim } from "./claim.ts";
+import { ALL_KEYS_REQUEST, countKeysAtRevision } from "./rpc/calls.ts";
+import type { StandbyClaim } from "./claim.ts";
 import { lastChangedKeys } from "./continuation.ts";
-import { LONG_CALL_MS } from "./rpc/link.ts";
+import { LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 /** The number of key versions sampled before the standby's revision, and again after it. */
@@ -25,7 +25,7 @@ interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "ve
   readonly key: string;
 }
 
-interface Evidence {
+interface SnapshotSamples {
   readonly samples: readonly Sample[];
   /** The highest revision, up to the standby's, at which a key in the snapshot was created or modified. */
   readonly common: number;
@@ -35,13 +35,16 @@ interface Evidence {
  * "kin": the snapshot descends from the standby's data. "other": it does not. "unproven": nothing contradicts the
  * standby, but one of its newest keys is missing, and may have been lost instead of deleted.
  */
-type Kinship = "kin" | "unproven" | "other";
+type SnapshotAncestry = "kin" | "unproven" | "other";
 
 /** Checks whether the snapshot descends from the standby's data. Rejects with RaftKvError. */
-export async function kinshipOf(snapshot: SourceSnapshot, claim: Claim): Promise<Kinship> {
+export async function checkSnapshotAncestry(
+  snapshot: SourceSnapshot,
+  claim: StandbyClaim,
+): Promise<SnapshotAncestry> {
   const { samples, common } = await samplesOf(snapshot, claim);
-  if (!(await fits(samples, snapshot, claim))) return "other";
-  const { keys, hasNewKey } = await changedAfter(common, claim);
+  if (!(await samplesMatchStandby(samples, snapshot, claim))) return "other";
+  const { keys, hasNewKey } = await keysChangedAfter(common, claim);
   // The standby has changed these keys after `common`. An older version in the snapshot means that the source lost that
   // write.
   for await (const [{ key, version, modRevision }] of snapshot.versions())
@@ -50,14 +53,14 @@ export async function kinshipOf(snapshot: SourceSnapshot, claim: Claim): Promise
 }
 
 /** Resolves to the standby's keys that were put after a revision, and to whether one without a lease was also created then. */
-async function changedAfter(
+async function keysChangedAfter(
   revision: number,
-  { standby }: Claim,
+  { standby }: StandbyClaim,
 ): Promise<{ readonly keys: ReadonlySet<string>; readonly hasNewKey: boolean }> {
   const found = { keys: new Set<string>(), hasNewKey: false };
-  const page = { ...ALL_KEYS, min_mod_revision: revision + 1, limit: PAGE_KEYS, serializable: true };
+  const page = { ...ALL_KEYS_REQUEST, min_mod_revision: revision + 1, limit: PAGE_KEYS, serializable: true };
   for (;;) {
-    const { kvs, more } = await standby.call(RPCS.range, page, LONG_CALL_MS);
+    const { kvs, more } = await standby.call(RPCS.range, page, LONG_CALL_TIMEOUT_MS);
     for (const { key, lease, create_revision: created } of kvs) {
       found.keys.add(key.toString("latin1"));
       found.hasNewKey ||= created > revision && lease === 0n;
@@ -67,10 +70,10 @@ async function changedAfter(
   }
 }
 
-async function fits(
+async function samplesMatchStandby(
   samples: readonly Sample[],
   snapshot: SourceSnapshot,
-  { standby, state }: Claim,
+  { standby, state }: StandbyClaim,
 ): Promise<boolean> {
   for (const { key, createRevision, modRevision, version, valueChecksum } of samples) {
     const [own] = (await standby.call(RPCS.range, { key: Buffer.from(key, "latin1"), serializable: true }))
@@ -82,16 +85,16 @@ async function fits(
     if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   if (samples.length > 0) return true;
-  if (!(await hasKeys(snapshot))) return (await countKeys(standby, 0)) === 0;
+  if (!(await hasKeys(snapshot))) return (await countKeysAtRevision(standby, 0)) === 0;
   // A snapshot that shares no key with the standby is plausible only if keys are short-lived, so the standby must have
   // no key from the first half of its history.
   const old = {
-    ...ALL_KEYS,
+    ...ALL_KEYS_REQUEST,
     max_create_revision: Math.ceil(state.revision / 2) + 1,
     limit: 1,
     serializable: true,
   };
-  return (await standby.call(RPCS.range, old, LONG_CALL_MS)).kvs.length === 0;
+  return (await standby.call(RPCS.range, old, LONG_CALL_TIMEOUT_MS)).kvs.length === 0;
 }
 
 async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
@@ -103,7 +106,7 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
  * Samples the snapshot's keys that the standby must also have: those modified nearest to the standby's revision, and
  * those that the standby changed last.
  */
-async function samplesOf(snapshot: SourceSnapshot, claim: Claim): Promise<Evidence> {
+async function samplesOf(snapshot: SourceSnapshot, claim: StandbyClaim): Promise<SnapshotSamples> {
   const { revision } = claim.state;
   const changed = new Set((await lastChangedKeys(claim)).map(({ key }) => key.toString("latin1")));
   const samples = new Map<string, Sample>();

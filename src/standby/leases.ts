@@ -1,27 +1,27 @@
 /** Copies leases by polling. Watch events carry a lease's id but not its TTL, and a lease without keys causes no event. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
-import { rpc } from "../client-core/rpcs.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
 import { latestRevision } from "./rpc/calls.ts";
-import type { Claim } from "./claim.ts";
-import { LONG_CALL_MS, type Link } from "./rpc/link.ts";
+import type { StandbyClaim } from "./claim.ts";
+import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 
-const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
-const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");
+const LEASES = typedRpc("etcdserverpb.Lease", "LeaseLeases");
+const TIME_TO_LIVE = typedRpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const PARALLEL_CALLS = 32;
-const STEP_LEASES = 32_768;
+const LEASES_PER_STEP = 32_768;
 /** On average, at most one cached TTL is fetched again in this interval. */
-const TURN_MS = 10;
+const TTL_REFRESH_MS = 10;
 /** A prime multiplier that spreads the refresh times of consecutive lease ids over the refresh period. */
-const SPREAD = 2_654_435_761n;
+const ID_HASH_PRIME = 2_654_435_761n;
 
 /** The TTL of each lease, in seconds. */
 export type Ttls = Map<LeaseId, number>;
 
 /** Resolves to the source's leases, and fetches only the TTLs that are not in `known`. Rejects with SideError. */
-export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
+export async function sourceLeases(source: ClusterLink, known: Ttls): Promise<Ttls> {
   await latestRevision(source);
-  const { leases } = await source.call(LEASES, {}, LONG_CALL_MS);
+  const { leases } = await source.call(LEASES, {}, LONG_CALL_TIMEOUT_MS);
   return ttlsOf(
     source,
     leases.map(({ ID }) => ID),
@@ -30,7 +30,7 @@ export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
 }
 
 /** Resolves to the standby's leases with their TTLs. Rejects with RaftKvError. */
-export async function standbyLeases({ standby }: Claim): Promise<Ttls> {
+export async function standbyLeases({ standby }: StandbyClaim): Promise<Ttls> {
   const ttls: Ttls = new Map();
   for (const item of itemsIn((await standby.read(true)).leases))
     if ("id" in item) ttls.set(item.id, item.ttlSeconds);
@@ -41,13 +41,14 @@ export async function standbyLeases({ standby }: Claim): Promise<Ttls> {
  * Drops the cached TTLs that are due for a refresh between `fromMs` and `toMs`. Each lease is due once per period, at a
  * wall-clock time derived from its id, so a restart of the agent does not postpone it.
  */
-export function forgetInTurn(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
+export function expireCachedTtls(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
   // The period grows only by doubling, because each change moves the refresh times of all leases.
-  let periodMs = Math.max(TURN_MS, Math.ceil(minPeriodMs));
-  while (periodMs < known.size * TURN_MS) periodMs *= 2;
+  let periodMs = Math.max(TTL_REFRESH_MS, Math.ceil(minPeriodMs));
+  while (periodMs < known.size * TTL_REFRESH_MS) periodMs *= 2;
   for (const id of known.keys()) {
-    const turnMs = Number((id * SPREAD) % BigInt(periodMs));
-    if (Math.floor((toMs - turnMs) / periodMs) > Math.floor((fromMs - turnMs) / periodMs)) known.delete(id);
+    const refreshAtMs = Number((id * ID_HASH_PRIME) % BigInt(periodMs));
+    if (Math.floor((toMs - refreshAtMs) / periodMs) > Math.floor((fromMs - refreshAtMs) / periodMs))
+      known.delete(id);
   }
 }
 
@@ -55,7 +56,7 @@ export function forgetInTurn(known: Ttls, fromMs: number, toMs: number, minPerio
  * Resolves to the encoded leases of these key versions, so that a backup of the standby has their true TTLs. It skips
  * the leases for which it would have to wait for the rate limit.
  */
-export async function leasesOf(source: Link, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
+export async function leasesOf(source: ClusterLink, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
   const ids = new Set<LeaseId>();
   for (const bytes of versions)
     for (const item of itemsIn(bytes)) if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
@@ -67,7 +68,7 @@ export async function leasesOf(source: Link, versions: readonly Buffer[]): Promi
 }
 
 /** Resolves to the granted TTL of each lease, and omits leases that have expired or been revoked. */
-async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
+async function ttlsOf(source: ClusterLink, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
   const listed = ids.values();
   const ttls = new Map<LeaseId, number>();
   const ask = async (): Promise<void> => {
@@ -84,7 +85,11 @@ async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promi
  * Makes the standby's leases equal to `wanted`, after refreshing the TTLs in `wanted` that disagree. Resolves to
  * whether they were equal already. Rejects with RaftKvError.
  */
-export async function correctLeases(source: Link, claim: Claim, wanted: Ttls): Promise<boolean> {
+export async function reconcileLeases(
+  source: ClusterLink,
+  claim: StandbyClaim,
+  wanted: Ttls,
+): Promise<boolean> {
   const corrections = new Map(wanted);
   for (const [id, ttlSeconds] of await standbyLeases(claim)) {
     // The id may have been granted again since its TTL was asked for.
@@ -94,7 +99,7 @@ export async function correctLeases(source: Link, claim: Claim, wanted: Ttls): P
     else corrections.set(id, wanted.get(id) ?? 0);
   }
   const items = Array.from(corrections, ([id, ttlSeconds]) => leaseItem({ id, ttlSeconds }));
-  for (let at = 0; at < items.length; at += STEP_LEASES)
-    await claim.step({ items: Buffer.concat(items.slice(at, at + STEP_LEASES)) });
+  for (let at = 0; at < items.length; at += LEASES_PER_STEP)
+    await claim.writeStep({ items: Buffer.concat(items.slice(at, at + LEASES_PER_STEP)) });
   return items.length === 0;
 }

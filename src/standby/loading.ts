@@ -1,70 +1,74 @@
 /** Brings a standby up to date from a snapshot of its source, unless the standby may have writes that the source has lost. */
 import type { RaftKvError } from "../base/errors.ts";
-import { countKeys, latestRevision, refusal } from "./rpc/calls.ts";
-import { Claim, type Connected } from "./claim.ts";
-import { kinshipOf } from "./kinship.ts";
+import { countKeysAtRevision, latestRevision, followRefusal } from "./rpc/calls.ts";
+import { StandbyClaim, type FollowContext } from "./claim.ts";
+import { checkSnapshotAncestry } from "./kinship.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { NotesUpdate } from "./notes.ts";
-import type { FollowParts } from "./parts.ts";
+import type { FollowDependencies } from "./parts.ts";
 import { phaseOf } from "./phase.ts";
-import { hasSameLeader, positionOf } from "./rpc/position.ts";
-import type { Session } from "./session.ts";
+import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
+import type { FollowSession } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { checksNoRights, copyUsersFrom, usersMarkOf } from "./users.ts";
+import { mayBeUnsafelyFenced, copyUsersFrom, usersMarkOf } from "./users.ts";
 
-const REASONS = {
+const LOAD_REASONS = {
   first: "the standby was empty",
   asked: "the operator asked for it",
   compacted: "the source compacted revisions that the standby had not got",
 } as const;
 
-export const UNPROVEN =
+export const UNPROVEN_ANCESTRY_MESSAGE =
   "the source lacks the standby's newest keys, may have been restarted, and has compacted what would show whether they were deleted or lost";
 
-export function keptData(why: string): RaftKvError {
+export function keepsDataError(why: string): RaftKvError {
   const choices =
     'To use that, stop the source, and run "raftkv follow takeover --source-is-lost". To replace it, run "raftkv follow run --reload"';
-  return refusal(`${why}, so the standby keeps its data. ${choices}`);
+  return followRefusal(`${why}, so the standby keeps its data. ${choices}`);
 }
 
 /** Enters the phase "held", in which the standby keeps its data and stops following. Returns the error for the operator. */
-export function hold(claim: Claim, why: string): RaftKvError {
-  const error = keptData(why);
+export function holdStandby(claim: StandbyClaim, why: string): RaftKvError {
+  const error = keepsDataError(why);
   claim.observe({ kind: "parted", reason: error.message });
   return error;
 }
 
 /** Copies the missing revisions from a snapshot, which costs etcd far less than a watch that is behind. Rejects with RaftKvError. */
-export async function catchUp(session: Session): Promise<void> {
+export async function catchUpFromSnapshot(session: FollowSession): Promise<void> {
   const { parts, claim } = session;
   parts.log.info("the standby is far behind, so it catches up from a snapshot");
-  const position = await positionOf(session.source);
+  const position = await readSourcePosition(session.source);
   const usersMark = (await usersMarkOf(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
   await copyUsersFrom(session, snapshot, usersMark);
   if (snapshot.compactedRevision > claim.state.revision)
     throw session.source.failure("it has just compacted revisions that the standby lacks");
   for await (const batch of snapshot.changesAfter(claim.state.revision)) await session.copy(batch);
-  claim.note({ progress: { position, revisionBytes: 0 } });
+  claim.updateNotes({ progress: { position, revisionBytes: 0 } });
   parts.source.budget.snapshotUsed();
 }
 
 /** Replaces the standby's data with a new snapshot of the source. Rejects with RaftKvError. */
-export async function load(connected: Connected, reason: keyof typeof REASONS): Promise<void> {
+export async function load(connected: FollowContext, reason: keyof typeof LOAD_REASONS): Promise<void> {
   const { parts, source, claim } = connected;
-  const [loadReason, formerRevision, currentMs] = [REASONS[reason], claim.state.revision, claim.timeMs];
-  const position = await positionOf(source);
+  const [loadReason, formerRevision, currentMs] = [LOAD_REASONS[reason], claim.state.revision, claim.timeMs];
+  const position = await readSourcePosition(source);
   const usersMark = (await usersMarkOf(connected)) ?? "";
   const advertised = await advertisedAddresses(source);
   await using snapshot = await SourceSnapshot.download(connected);
-  const keepsUsers = (await checksNoRights(connected)) || (claim.notes.users.isFrozen && reason !== "asked");
-  const kinship = reason === "compacted" ? await kinshipOf(snapshot, claim) : "kin";
-  if (kinship === "unproven" && !hasSameLeader(claim.notes.progress.position, position))
-    throw hold(claim, UNPROVEN);
-  if (kinship === "other")
-    throw hold(claim, "the source does not continue the standby: it has lost writes, or is another cluster");
+  const keepsUsers =
+    (await mayBeUnsafelyFenced(connected)) || (claim.notes.users.isFrozen && reason !== "asked");
+  const ancestry = reason === "compacted" ? await checkSnapshotAncestry(snapshot, claim) : "kin";
+  if (ancestry === "unproven" && !hasSameLeader(claim.notes.progress.position, position))
+    throw holdStandby(claim, UNPROVEN_ANCESTRY_MESSAGE);
+  if (ancestry === "other")
+    throw holdStandby(
+      claim,
+      "the source does not continue the standby: it has lost writes, or is another cluster",
+    );
   parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
@@ -87,13 +91,13 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
       ? { isAwaited: usersDigest !== notes.users.digest }
       : { digest: usersDigest, mark: usersMark, isFrozen: false, isAwaited: false },
   };
-  await claim.step(
+  await claim.writeStep(
     { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
     outcome,
     { kind: "loaded" },
   );
   parts.source.budget.snapshotUsed();
-  parts.source.budget.caughtUp();
+  parts.source.budget.resetSessionBackoff();
   parts.log.info("the snapshot is loaded", { revision, formerRevision });
 }
 
@@ -101,16 +105,18 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
  * Implements --reload: replaces the standby's data, even if the source is an unrelated cluster. Resolves to the new
  * revision. Rejects with RaftKvError.
  */
-export async function reload(parts: FollowParts): Promise<number> {
+export async function reload(parts: FollowDependencies): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);
-  const state = await standby.require();
-  if (state.isOpen) throw refusal("the cluster at --address has taken over, and is no standby any more");
-  if (phaseOf(state).name === "sealed") throw refusal("a takeover has begun: finish it, or use --abort");
-  const hasData = state.revision > 1 || (await countKeys(standby, 0)) > 0;
+  const state = await standby.requireState();
+  if (state.isOpen)
+    throw followRefusal("the cluster at --address has taken over, and is no standby any more");
+  if (phaseOf(state).name === "sealed")
+    throw followRefusal("a takeover has begun: finish it, or use --abort");
+  const hasData = state.revision > 1 || (await countKeysAtRevision(standby, 0)) > 0;
   if (hasData && (await latestRevision(source)) === 1)
-    throw refusal("the source is empty: to follow it, create a new standby");
-  const claim = await Claim.seize(parts, standby);
+    throw followRefusal("the source is empty: to follow it, create a new standby");
+  const claim = await StandbyClaim.takeWithRetries(parts, standby);
   try {
     await load({ parts, source, claim }, "asked");
   } finally {

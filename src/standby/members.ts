@@ -7,19 +7,19 @@ import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../client-core/rpcs.ts";
 import { STATUS_CALL, versionOf } from "./rpc/calls.ts";
-import { isPassing, Link, type Side } from "./rpc/link.ts";
+import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
 
-export const ANSWER_MS = 1000;
+export const IDENTIFY_TIMEOUT_MS = 1000;
 
 /** The identity that a server reports. A field is "" if the server has refused to reveal it. */
-interface Answerer {
+interface ReportedIdentity {
   readonly clusterId: string;
   readonly id: string;
   readonly version: string;
 }
 
 /** Resolves to the source's members. It omits addresses that are advertised twice, and local addresses of a remote source. */
-export async function advertisedMembers(source: Link): Promise<readonly SourceMember[]> {
+export async function advertisedMembers(source: ClusterLink): Promise<readonly SourceMember[]> {
   const { members } = await source.call(RPCS.members, {});
   const all = members.flatMap(({ clientURLs, peerURLs }) => addressesOf([...clientURLs, ...peerURLs]));
   const isOwn = (address: string): boolean =>
@@ -33,7 +33,7 @@ export async function advertisedMembers(source: Link): Promise<readonly SourceMe
   }));
 }
 
-export async function advertisedAddresses(source: Link): Promise<readonly string[]> {
+export async function advertisedAddresses(source: ClusterLink): Promise<readonly string[]> {
   return (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
 }
 
@@ -42,33 +42,34 @@ function addressesOf(urls: readonly string[]): readonly string[] {
 }
 
 /** Resolves to the identity of the server at the address, or to null if none answers. With "callOnce", it does not log in. */
-export async function answererAt(
-  side: Side,
+export async function identifyServerAt(
+  side: ClusterAccess,
   address: string,
   how: "call" | "callOnce",
-): Promise<Answerer | null> {
-  using link = new Link(side, address);
-  const status = await link[how](STATUS_CALL, {}, ANSWER_MS).catch(expectedError);
-  if (status instanceof RaftKvError) return isPassing(status) ? null : await refuserAt(side, link);
-  return answererOf(status.header, status.version);
+): Promise<ReportedIdentity | null> {
+  using link = new ClusterLink(side, address);
+  const status = await link[how](STATUS_CALL, {}, IDENTIFY_TIMEOUT_MS).catch(expectedError);
+  if (status instanceof RaftKvError)
+    return isTransientFailure(status) ? null : await identifyByWatch(side, link);
+  return identityFromHeader(status.header, status.version);
 }
 
 /**
  * Identifies a server that refuses Status, as etcd 3.6 does without a login. A refused watch still names the cluster
  * and the member.
  */
-async function refuserAt({ dialer }: Side, link: Link): Promise<Answerer> {
-  const timer = dialer.network.clock.setTimer(ANSWER_MS, () => link[Symbol.dispose]());
+async function identifyByWatch({ dialer }: ClusterAccess, link: ClusterLink): Promise<ReportedIdentity> {
+  const timer = dialer.network.clock.setTimer(IDENTIFY_TIMEOUT_MS, () => link[Symbol.dispose]());
   const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
   const first = await answers.next().catch(nullIfExpected);
   timer.cancel();
-  return answererOf(first?.value ? RPCS.watch.responseDeserialize(first.value).header : null, "");
+  return identityFromHeader(first?.value ? RPCS.watch.responseDeserialize(first.value).header : null, "");
 }
 
-function answererOf(
+function identityFromHeader(
   header: { readonly cluster_id: bigint; readonly member_id: bigint } | null,
   version: string,
-): Answerer {
+): ReportedIdentity {
   return {
     clusterId: header?.cluster_id.toString(16) ?? "",
     id: header?.member_id.toString(16) ?? "",
@@ -80,14 +81,22 @@ function answererOf(
  * Resolves to whether every member runs etcd 3.`minor` or later. A member that does not report its version is assumed
  * to be one minor version behind the connected one.
  */
-export async function hasOnlyMembersFrom(side: Side, source: Link, minor: number): Promise<boolean> {
+export async function allMembersRunAtLeast(
+  side: ClusterAccess,
+  source: ClusterLink,
+  minor: number,
+): Promise<boolean> {
   const { version, header } = await source.call(STATUS_CALL, {});
   if (versionOf(version).minor !== minor) return versionOf(version).minor > minor;
   const isAsNew = async ({ id, clientAddresses }: SourceMember): Promise<boolean> => {
     if (id === header?.member_id.toString(16)) return true;
-    const answers = await Promise.all(clientAddresses.map((address) => answererAt(side, address, "call")));
+    const answers = await Promise.all(
+      clientAddresses.map((address) => identifyServerAt(side, address, "call")),
+    );
     return answers.some((answer) => answer?.id === id && versionOf(answer.version).minor >= minor);
   };
-  source.isOldest ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(Boolean);
-  return source.isOldest;
+  source.hasOldestVersion ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(
+    Boolean,
+  );
+  return source.hasOldestVersion;
 }

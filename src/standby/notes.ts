@@ -5,7 +5,7 @@
  * stored as the flat message StandbyNotes of raft.proto, which every release reads and writes. This file converts between the two.
  */
 import type { Revision } from "../engine/kv/key-version.ts";
-import { codecOf } from "../net/wire/definition.ts";
+import { raftCodecOf } from "../net/wire/definition.ts";
 import type { SourceCost, SourcePosition, StandbyNotes, StandbyState } from "../net/wire/wire.ts";
 import { isTakingOver, phaseOf, type Phase } from "./phase.ts";
 
@@ -105,7 +105,7 @@ export function updatedNotes(notes: Notes, update: NotesUpdate): Notes {
 
 /** Returns the notes in their stored form, with default values if no agent has stored any. */
 export function storedNotesOf(state: StandbyState | null): StandbyNotes {
-  return state?.notes ?? codecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
+  return state?.notes ?? raftCodecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
 }
 
 /** Converts the stored notes to their form in memory. It accepts any combination of fields, since any release may have written them. */

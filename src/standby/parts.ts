@@ -2,13 +2,13 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../base/clock.ts";
 import type { PortState } from "../net/dialing/port-probe.ts";
-import type { Budget } from "./rpc/budget.ts";
-import type { Side } from "./rpc/link.ts";
+import type { SourceBudget } from "./rpc/budget.ts";
+import type { ClusterAccess } from "./rpc/link.ts";
 
 /** The dependencies and settings of the agent and of a takeover. The simulator supplies simulated ones. */
-export interface FollowParts {
-  readonly source: Side & { readonly budget: Budget };
-  readonly standby: Side;
+export interface FollowDependencies {
+  readonly source: ClusterAccess & { readonly budget: SourceBudget };
+  readonly standby: ClusterAccess;
   readonly clock: Clock;
   readonly log: Logger;
   /** How long calls to the standby, and the first call to a new source, are retried. */

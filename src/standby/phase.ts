@@ -13,7 +13,7 @@ import { phaseOf, type Phase } from "../health/standby-phase.ts";
 
 export { phaseOf, type Phase };
 
-export type Observation =
+export type PhaseEvent =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
   /** The source has the standby's history. */
   | { readonly kind: "continued" }
@@ -29,7 +29,7 @@ export type Observation =
  * The next phase for each phase and observation. An observation that is not listed leaves the phase unchanged. Only
  * --source-is-lost opens a standby that is not sealed.
  */
-const TRANSITIONS: Record<Phase["name"], Partial<Record<Observation["kind"], Phase["name"]>>> = {
+const TRANSITIONS: Record<Phase["name"], Partial<Record<PhaseEvent["kind"], Phase["name"]>>> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },
   following: { loadBegun: "loading", parted: "held", fencing: "fenced", opened: "open" },
   held: { loaded: "following", continued: "following", parted: "held", opened: "open" },
@@ -45,7 +45,7 @@ const TRANSITIONS: Record<Phase["name"], Partial<Record<Observation["kind"], Pha
   open: {},
 };
 
-export function nextPhase(phase: Phase, observation: Observation): Phase {
+export function nextPhase(phase: Phase, observation: PhaseEvent): Phase {
   const name = TRANSITIONS[phase.name][observation.kind];
   if (name === undefined) return phase;
   if (name === "held") {

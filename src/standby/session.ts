@@ -1,53 +1,53 @@
 /** A session copies new revisions over one connection, after the source has been shown to have the standby's history. */
-import { Condition } from "../backup/agent/condition.ts";
+import { ConditionVariable } from "../backup/agent/condition.ts";
 import { expectedError, nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
 import { Backlog } from "./backlog.ts";
 import { latestRevision } from "./rpc/calls.ts";
-import { changesAfter, type Changes } from "./rpc/changes.ts";
-import type { Claim, Connected } from "./claim.ts";
+import { changesAfter, type RevisionChanges } from "./rpc/changes.ts";
+import type { StandbyClaim, FollowContext } from "./claim.ts";
 import { leasesOf } from "./leases.ts";
-import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./rpc/link.ts";
-import type { FollowParts } from "./parts.ts";
-import { memberPositionOf, positionOf } from "./rpc/position.ts";
+import { isTooLarge, LONG_CALL_TIMEOUT_MS, MAX_LINK_MESSAGE_BYTES, type ClusterLink } from "./rpc/link.ts";
+import type { FollowDependencies } from "./parts.ts";
+import { memberPositionOf, readSourcePosition } from "./rpc/position.ts";
 import { WatchGuard } from "./rpc/watch-guard.ts";
 import {
-  checksRights,
+  hasAuthEnabled,
   copyUsers,
-  doubtUsers,
+  invalidateUsersMark,
   hasCurrentUsers,
-  usersCheckRestMs,
-  type Effort,
+  usersCheckPauseMs,
+  type UsersCheckDepth,
 } from "./users.ts";
 
-const MEASURE_MS = 1000;
+const LAG_INTERVAL_MS = 1000;
 /** The minimum pause between two rounds of writes to the standby. Fewer, larger writes cost it less. */
-const GATHER_MS = 20;
+const BATCH_DELAY_MS = 20;
 
-export type Task = (session: Session) => Promise<void>;
+export type FollowTask = (session: FollowSession) => Promise<void>;
 
-export class Session implements Connected {
-  readonly parts: FollowParts;
-  readonly source: Link;
-  readonly claim: Claim;
-  readonly #condition: Condition;
+export class FollowSession implements FollowContext {
+  readonly parts: FollowDependencies;
+  readonly source: ClusterLink;
+  readonly claim: StandbyClaim;
+  readonly #condition: ConditionVariable;
   readonly #backlog: Backlog;
   readonly #guard: WatchGuard;
-  #received: Revision;
+  #receivedRevision: Revision;
   /** Whether the source's users are still unchecked, or may have a change that the standby has not recorded. */
   #doubtsUsers = true;
   #lastUsersCopy: Promise<void> = Promise.resolve();
 
   /** The watch delivers the revisions after `start`. */
-  constructor({ parts, source, claim }: Connected, start: Revision = claim.state.revision) {
+  constructor({ parts, source, claim }: FollowContext, start: Revision = claim.state.revision) {
     this.parts = parts;
     this.source = source;
     this.claim = claim;
-    this.#condition = new Condition(parts.clock);
+    this.#condition = new ConditionVariable(parts.clock);
     this.#backlog = new Backlog(parts);
     this.#guard = new WatchGuard(parts.clock, parts.source.budget.allowance.backlogBytes);
-    this.#received = start;
+    this.#receivedRevision = start;
   }
 
   /**
@@ -55,18 +55,18 @@ export class Session implements Connected {
    * Then all tasks run, and the first one to end decides the result. Afterwards the connection is closed, and no task
    * writes to the standby.
    */
-  async run(prepare: Task, ...others: readonly Task[]): Promise<void> {
+  async run(prepare: FollowTask, ...others: readonly FollowTask[]): Promise<void> {
     await using _ = this.#backlog;
     const prepared = prepare(this);
     const later = [() => this.#apply(), () => this.#measureLag(), ...others];
     // If the watch fails, `prepare` still finishes, so that a snapshot download is not wasted.
-    const watching = [this.#read(), this.#guardWatch()].map((task) => task.finally(() => prepared));
+    const watching = [this.#readWatch(), this.#guardWatch()].map((task) => task.finally(() => prepared));
     const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
     } catch (error) {
       this.#doubtsUsers ||= expectedError(error).code === "permissionDenied";
-      this.claim.note({ agent: { sessionFault: expectedError(error).message } });
+      this.claim.updateNotes({ agent: { sessionFault: expectedError(error).message } });
       throw error;
     } finally {
       this.#condition.end();
@@ -77,8 +77,8 @@ export class Session implements Connected {
   }
 
   /** The last revision that the watch has delivered. The standby may not have it yet. */
-  get received(): Revision {
-    return this.#received;
+  get receivedRevision(): Revision {
+    return this.#receivedRevision;
   }
 
   /** Waits for `ms`. Rejects with RaftKvError if the session ends. */
@@ -87,19 +87,19 @@ export class Session implements Connected {
   }
 
   /** Resolves to whether the standby reaches the revision within the timeout. Rejects with RaftKvError if the session ends. */
-  reaches(revision: Revision, timeoutMs?: number): Promise<boolean> {
+  waitForRevision(revision: Revision, timeoutMs?: number): Promise<boolean> {
     return this.#until(() => this.claim.state.revision >= revision, timeoutMs);
   }
 
   /** Resolves to the latest revision of the source. */
   async sourceRevision(): Promise<Revision> {
     const revision = await latestRevision(this.source);
-    this.claim.saw(revision);
+    this.claim.noteSourceRevision(revision);
     return revision;
   }
 
   /** Copies the users after all earlier copies have ended, so that an older snapshot is never taken to contain a newer change. */
-  copyUsers(effort: Effort): Promise<void> {
+  copyUsers(effort: UsersCheckDepth): Promise<void> {
     this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, effort));
     return this.#lastUsersCopy;
   }
@@ -108,7 +108,7 @@ export class Session implements Connected {
    * Writes to the standby the revisions of the batch that it lacks. The caller must first have checked the source for
    * changed users.
    */
-  async copy(batch: readonly Changes[]): Promise<void> {
+  async copy(batch: readonly RevisionChanges[]): Promise<void> {
     const { claim } = this;
     const lacking = batch.filter(({ revision }) => revision > claim.state.revision);
     if (lacking.length === 0) return;
@@ -117,8 +117,8 @@ export class Session implements Connected {
     const versions = lacking.flatMap(({ items }) => items);
     // Errors are ignored here, because the revisions must be stored even if the source has just failed.
     const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
-    await claim.step(await claim.stage([...leases, ...versions]));
-    this.#condition.changed();
+    await claim.writeStep(await claim.stage([...leases, ...versions]));
+    this.#condition.notifyAll();
   }
 
   async #until(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
@@ -127,22 +127,26 @@ export class Session implements Connected {
     return isTrue;
   }
 
-  async #read(): Promise<void> {
+  async #readWatch(): Promise<void> {
     try {
-      for await (const changes of changesAfter(this.source, this.#received, false)) {
-        this.claim.saw(changes.revision);
-        if (changes.revision !== this.#received + 1)
-          throw this.source.failure(`its watch went from revision ${this.#received} to ${changes.revision}`);
-        this.#received = changes.revision;
+      for await (const changes of changesAfter(this.source, this.#receivedRevision, false)) {
+        this.claim.noteSourceRevision(changes.revision);
+        if (changes.revision !== this.#receivedRevision + 1)
+          throw this.source.failure(
+            `its watch went from revision ${this.#receivedRevision} to ${changes.revision}`,
+          );
+        this.#receivedRevision = changes.revision;
         await this.#backlog.add(changes);
-        this.#condition.changed();
-        const fault = this.#guard.delivered(changes);
+        this.#condition.notifyAll();
+        const fault = this.#guard.recordDelivery(changes);
         if (fault !== null) throw this.source.failure(fault);
       }
     } catch (error) {
       // A huge revision size makes the next session catch up from a snapshot instead of a watch.
       if (isTooLarge(error))
-        this.claim.note({ progress: { revisionBytes: (this.#guard.revisionBytes = MAX_MESSAGE_BYTES) } });
+        this.claim.updateNotes({
+          progress: { revisionBytes: (this.#guard.revisionBytes = MAX_LINK_MESSAGE_BYTES) },
+        });
       throw error;
     }
   }
@@ -153,7 +157,7 @@ export class Session implements Connected {
    */
   #guardWatch(): Promise<void> {
     return this.#guard.run(
-      () => memberPositionOf(this.source, LONG_CALL_MS),
+      () => memberPositionOf(this.source, LONG_CALL_TIMEOUT_MS),
       (ms) => this.pause(ms),
     );
   }
@@ -162,14 +166,14 @@ export class Session implements Connected {
     const { clock } = this.parts;
     this.#doubtsUsers = false;
     for (;;) {
-      await this.#until(() => this.#backlog.steps > 0);
+      await this.#until(() => this.#backlog.batchCount > 0);
       const startMs = clock.nowMs();
-      const steps = this.#backlog.cut();
+      const steps = this.#backlog.closeBatch();
       this.#doubtsUsers = !(await hasCurrentUsers(this));
       if (this.#doubtsUsers) await this.copyUsers("quick");
       this.#doubtsUsers = false;
       for (let step = 0; step < steps; step++) await this.copy(this.#backlog.take());
-      await this.pause(Math.max(GATHER_MS, startMs + usersCheckRestMs(this) - clock.nowMs()));
+      await this.pause(Math.max(BATCH_DELAY_MS, startMs + usersCheckPauseMs(this) - clock.nowMs()));
     }
   }
 
@@ -181,16 +185,16 @@ export class Session implements Connected {
    */
   async #drain(): Promise<void> {
     const { claim } = this;
-    if (this.#backlog.steps === 0 || this.#received <= claim.state.revision) return;
+    if (this.#backlog.batchCount === 0 || this.#receivedRevision <= claim.state.revision) return;
     if (this.#doubtsUsers || claim.notes.users.isAwaited) {
-      if (!(await checksRights(claim.standby))) return;
+      if (!(await hasAuthEnabled(claim.standby))) return;
       // This forces a snapshot of the users, without which an agent of release 0.5 never clears `isAwaited`.
-      doubtUsers(this);
+      invalidateUsersMark(this);
       // The flag is stored first and separately, because members serve the revisions of a write before they apply its
       // notes.
       await claim.save({ users: { isAwaited: true } });
     }
-    while (this.#backlog.steps > 0) await this.copy(this.#backlog.take());
+    while (this.#backlog.batchCount > 0) await this.copy(this.#backlog.take());
   }
 
   /**
@@ -202,14 +206,14 @@ export class Session implements Connected {
     const seen: { readonly currentMs: number; readonly position: SourcePosition }[] = [];
     for (;;) {
       const [timeMs, own] = [claim.timeMs, claim.state.revision];
-      const now = await positionOf(source);
+      const now = await readSourcePosition(source);
       if (now.revision < own) throw source.failure("its revision has gone back");
-      claim.saw(now.revision);
+      claim.noteSourceRevision(now.revision);
       seen.push({ currentMs: timeMs, position: now });
-      const isCurrent = await this.reaches(now.revision, MEASURE_MS);
+      const isCurrent = await this.waitForRevision(now.revision, LAG_INTERVAL_MS);
       const count = seen.findLastIndex(({ position }) => position.revision <= claim.state.revision) + 1;
-      claim.note({ progress: { ...seen.splice(0, count).at(-1) } });
-      if (isCurrent) this.parts.source.budget.caughtUp();
+      claim.updateNotes({ progress: { ...seen.splice(0, count).at(-1) } });
+      if (isCurrent) this.parts.source.budget.resetSessionBackoff();
       await claim.save({
         progress: {
           lagMs: Math.max(0, claim.timeMs - claim.notes.progress.currentMs),
@@ -218,7 +222,7 @@ export class Session implements Connected {
         },
         agent: { fault: "", sessionFault: "" },
       });
-      if (isCurrent) await this.pause(MEASURE_MS);
+      if (isCurrent) await this.pause(LAG_INTERVAL_MS);
     }
   }
 }

@@ -15,16 +15,16 @@ import { checkSchema, leasesIn } from "../etcd-files/import.ts";
 import { compactedRevisionIn } from "../etcd-files/items.ts";
 import { raftkvContent } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
-import { rpc } from "../client-core/rpcs.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
 import type { SnapshotUse } from "./rpc/budget.ts";
 import { requireRoot, STATUS_CALL } from "./rpc/calls.ts";
-import type { Changes } from "./rpc/changes.ts";
-import type { Connected } from "./claim.ts";
-import type { Link } from "./rpc/link.ts";
-import type { FollowParts } from "./parts.ts";
+import type { RevisionChanges } from "./rpc/changes.ts";
+import type { FollowContext } from "./claim.ts";
+import type { ClusterLink } from "./rpc/link.ts";
+import type { FollowDependencies } from "./parts.ts";
 
-const SNAPSHOT = rpc("etcdserverpb.Maintenance", "Snapshot");
-const STEP_MS = 20;
+const SNAPSHOT = typedRpc("etcdserverpb.Maintenance", "Snapshot");
+const TIME_SLICE_MS = 20;
 /** Downloads are throttled, because at full speed one uses a whole core of etcd, and delays its clients. */
 const DOWNLOAD_BYTES_PER_MS = 40_000;
 const SLACK_MS = 2;
@@ -32,11 +32,11 @@ const SLACK_MS = 2;
 type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
 
 /** Resolves to how long the agent must wait before the budget allows another snapshot. */
-export async function snapshotWaitMs({ parts, source }: Connected, use: SnapshotUse): Promise<number> {
+export async function snapshotWaitMs({ parts, source }: FollowContext, use: SnapshotUse): Promise<number> {
   return parts.source.budget.snapshotWaitMs(await sizeOf(source), use);
 }
 
-async function sizeOf(source: Link): Promise<number> {
+async function sizeOf(source: ClusterLink): Promise<number> {
   const { dbSize, dbSizeInUse } = await source.call(STATUS_CALL, {});
   // etcd sends its free pages, too.
   return Number(source.isRaftKv ? dbSizeInUse : dbSize);
@@ -48,9 +48,9 @@ export class SourceSnapshot implements AsyncDisposable {
   readonly compactedRevision: Revision;
   /** The snapshot's revision. It is valid only after `items` has been read to its end. */
   revision: Revision;
-  readonly #parts: FollowParts;
+  readonly #parts: FollowDependencies;
 
-  private constructor(bolt: BoltReader, parts: FollowParts) {
+  private constructor(bolt: BoltReader, parts: FollowDependencies) {
     this.#parts = parts;
     checkSchema(bolt);
     this.bolt = bolt;
@@ -58,7 +58,7 @@ export class SourceSnapshot implements AsyncDisposable {
     this.revision = Math.max(1, this.compactedRevision);
   }
 
-  static async download({ parts, source, claim }: Connected): Promise<SourceSnapshot> {
+  static async download({ parts, source, claim }: FollowContext): Promise<SourceSnapshot> {
     const bytes = await sizeOf(source);
     const file = await parts.createScratch(bytes);
     try {
@@ -66,8 +66,8 @@ export class SourceSnapshot implements AsyncDisposable {
       parts.source.budget.snapshotBegun(bytes);
       // Store the snapshot's cost first, so that it counts even if the agent crashes during the download.
       await claim.save();
-      await fill(file, source, parts.clock).catch((error: unknown) => {
-        parts.source.budget.snapshotBroken(bytes, file.size);
+      await downloadInto(file, source, parts.clock).catch((error: unknown) => {
+        parts.source.budget.refundUnsentBytes(bytes, file.size);
         throw error;
       });
       return new SourceSnapshot(
@@ -105,18 +105,18 @@ export class SourceSnapshot implements AsyncDisposable {
   /** Yields all key versions in revision order. It regularly yields to the event loop, so that the watch keeps being read. */
   async *versions(): AsyncGenerator<Version, void> {
     const { clock } = this.#parts;
-    let endMs = clock.nowMs() + STEP_MS;
+    let endMs = clock.nowMs() + TIME_SLICE_MS;
     for (const version of versionsIn(this.bolt)) {
       yield version;
       if (clock.nowMs() < endMs) continue;
       await pause(clock, 0);
-      endMs = clock.nowMs() + STEP_MS;
+      endMs = clock.nowMs() + TIME_SLICE_MS;
     }
   }
 
   /** Yields the revisions after `last`, in batches of about `stepBytes`. */
-  async *changesAfter(last: Revision): AsyncGenerator<readonly Changes[], void> {
-    let [batch, bytes] = [[] as Changes[], 0];
+  async *changesAfter(last: Revision): AsyncGenerator<readonly RevisionChanges[], void> {
+    let [batch, bytes] = [[] as RevisionChanges[], 0];
     for await (const version of this.versions()) {
       const revision = version[0].modRevision;
       if (revision <= last) continue;
@@ -149,7 +149,7 @@ function itemOf([{ key, version, modRevision }, item]: Version): Buffer {
   );
 }
 
-async function fill(file: ScratchFile, source: Link, clock: Clock): Promise<void> {
+async function downloadInto(file: ScratchFile, source: ClusterLink, clock: Clock): Promise<void> {
   let dueMs = 0;
   const hash = createHash("sha256");
   let tail: Buffer = Buffer.alloc(0);

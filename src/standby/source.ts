@@ -1,20 +1,20 @@
 /** Finds the member of the source that a command reads from, and decides whether it is the source of this standby. */
-import type { Condition } from "../backup/agent/condition.ts";
+import type { ConditionVariable } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../base/errors.ts";
-import { isNamed, isUnknownCall } from "../client-core/meaning.ts";
+import { hasErrorName, isUnimplemented } from "../client-core/meaning.ts";
 import { pause, type Clock } from "../base/clock.ts";
-import { ofMajority } from "../net/meant-cluster.ts";
+import { majorityClusterAnswers } from "../net/meant-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../client-core/rpcs.ts";
-import { latestRevision, refusal } from "./rpc/calls.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
+import { latestRevision, followRefusal } from "./rpc/calls.ts";
 import { notesOf } from "./notes.ts";
-import { isPassing, Link, type Side } from "./rpc/link.ts";
-import { advertisedAddresses, answererAt } from "./members.ts";
-import type { FollowParts } from "./parts.ts";
+import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
+import { advertisedAddresses, identifyServerAt } from "./members.ts";
+import type { FollowDependencies } from "./parts.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
-const LIST_LIMITS = rpc("raft.Limits", "ListLimits");
+const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");
 /** How long the other addresses may take after the first has answered. */
 const STRAGGLER_MS = 200;
 
@@ -22,7 +22,11 @@ const STRAGGLER_MS = 200;
  * Connects to the first address of the source whose member has a leader. Gives up when `until` ends. Rejects with
  * RaftKvError.
  */
-export async function connectSource(side: Side, clock: Clock, until: Condition | null = null): Promise<Link> {
+export async function connectSource(
+  side: ClusterAccess,
+  clock: Clock,
+  until: ConditionVariable | null = null,
+): Promise<ClusterLink> {
   try {
     return await connectToAny(side, clock, until);
   } catch (error) {
@@ -39,18 +43,22 @@ export async function connectSource(side: Side, clock: Clock, until: Condition |
  * Returns how to reach the source. During a takeover, that includes the members' own addresses, because a fenced source
  * fails a load balancer's health check.
  */
-export function sourceSideOf(
-  { source }: FollowParts,
+export function sourceAccessOf(
+  { source }: FollowDependencies,
   state: StandbyState,
   mayBeFenced: boolean = isTakingOver(phaseOf(state)),
-): Side {
+): ClusterAccess {
   const { clusterId, advertised: addresses } = notesOf(state).source;
   return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
 }
 
-async function connectToAny(side: Side, clock: Clock, until: Condition | null): Promise<Link> {
-  const links = side.addresses.map((address) => new Link(side, address));
-  const ready = new Set<Link>();
+async function connectToAny(
+  side: ClusterAccess,
+  clock: Clock,
+  until: ConditionVariable | null,
+): Promise<ClusterLink> {
+  const links = side.addresses.map((address) => new ClusterLink(side, address));
+  const ready = new Set<ClusterLink>();
   const first = Promise.withResolvers<void>();
   const asking = askAll(links, async (link) => {
     await latestRevision(link);
@@ -63,15 +71,15 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
   const deciding = Promise.race([asking, first.promise.then(() => pause(clock, STRAGGLER_MS))]).finally(
     () => {
       isDecided = true;
-      until?.changed();
+      until?.notifyAll();
     },
   );
   await (until?.until(() => isDecided) ?? deciding);
   if (until?.hasEnded() === true) ready.clear();
   const answering = links.filter((link) => ready.has(link));
-  const meant = ofMajority(answering, links.length) ?? answering;
-  const [chosen] = meant;
-  const stranger = meant.find((link) => link.clusterId !== chosen?.clusterId);
+  const candidates = majorityClusterAnswers(answering, links.length) ?? answering;
+  const [chosen] = candidates;
+  const stranger = candidates.find((link) => link.clusterId !== chosen?.clusterId);
   for (const link of links) if (link !== chosen || stranger !== undefined) link[Symbol.dispose]();
   if (stranger !== undefined) {
     const both = `${chosen?.address} and ${stranger.address}`;
@@ -85,15 +93,19 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
   const why = errors.map(({ message }) => message).join("; ");
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
   // During a takeover, a DNS name or a load balancer may already point to the standby.
-  const isMoved = (error: RaftKvError): boolean => side.remembered !== undefined && isNamed(error, "standby");
+  const isMoved = (error: RaftKvError): boolean =>
+    side.remembered !== undefined && hasErrorName(error, "standby");
   throw (
-    errors.find((error): boolean => !isMoved(error) && !isPassing(error)) ??
+    errors.find((error): boolean => !isMoved(error) && !isTransientFailure(error)) ??
     new RaftKvError("unavailable", `${why}. ${advice}`)
   );
 }
 
 /** Finds out whether the source is RaftKV, and gives its rate limits to the budget. */
-export async function readLimits({ budget, logins, certificateName }: Side, link: Link): Promise<void> {
+export async function readLimits(
+  { budget, logins, certificateName }: ClusterAccess,
+  link: ClusterLink,
+): Promise<void> {
   try {
     const { limits } = await link.call(LIST_LIMITS, { local: true });
     const users = new Set(["", "root", certificateName, ...(await logins()).map(({ name }) => name)]);
@@ -103,7 +115,7 @@ export async function readLimits({ budget, logins, certificateName }: Side, link
         limit && !limit.dryRun && users.has(limit.user) ? limit : [],
       );
   } catch (error) {
-    if (!isUnknownCall(error)) throw error;
+    if (!isUnimplemented(error)) throw error;
   }
 }
 
@@ -117,7 +129,11 @@ export async function readLimits({ budget, logins, certificateName }: Side, link
 type Identity = "source" | "stranger" | "copy" | "elsewhere";
 
 /** Compares the connected cluster with the source that the standby has recorded. Rejects with SideError. */
-async function identityOf(parts: FollowParts, link: Link, state: StandbyState): Promise<Identity> {
+async function identityOf(
+  parts: FollowDependencies,
+  link: ClusterLink,
+  state: StandbyState,
+): Promise<Identity> {
   const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
     (await Promise.all(addresses.map(parts.probePort))).includes("open");
@@ -133,8 +149,8 @@ async function identityOf(parts: FollowParts, link: Link, state: StandbyState): 
 
 /** Rejects with RaftKvError unless the link leads to the source, or to what is `tolerated`. */
 export async function requireSource(
-  parts: FollowParts,
-  link: Link,
+  parts: FollowDependencies,
+  link: ClusterLink,
   state: StandbyState,
   ...tolerated: readonly Identity[]
 ): Promise<void> {
@@ -142,7 +158,7 @@ export async function requireSource(
   if (identity === "source" || tolerated.includes(identity)) return;
   const { addresses: source, advertised } = notesOf(state).source;
   const advice = 'Check SOURCE, or replace the standby\'s data with "raftkv follow run --reload"';
-  throw refusal(
+  throw followRefusal(
     {
       stranger: `the source at ${link.address} is not the cluster that the standby has followed at ${source.join()}. ${advice}`,
       copy: `${link.address} may be a copy: it has no member of the source at ${advertised.join()}. ${advice}`,
@@ -152,10 +168,10 @@ export async function requireSource(
 }
 
 /** Resolves to a warning if the former source runs again after a takeover, and to null otherwise. */
-export async function runningSource(side: Side, state: StandbyState): Promise<string | null> {
+export async function checkFormerSource(side: ClusterAccess, state: StandbyState): Promise<string | null> {
   const { clusterId, addresses: source, advertised } = notesOf(state).source;
   const addresses = [...new Set([...source, ...advertised])];
-  const answerers = await Promise.all(addresses.map((address) => answererAt(side, address, "call")));
+  const answerers = await Promise.all(addresses.map((address) => identifyServerAt(side, address, "call")));
   const running = addresses.filter((_, at) => answerers[at]?.clusterId === clusterId);
   return runningSourceText(state, running);
 }

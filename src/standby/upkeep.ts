@@ -1,20 +1,20 @@
 /** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
 import { isCompacted } from "../client-core/meaning.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
-import { Comparison } from "./comparison.ts";
-import { alarmsOf, fenceOf } from "./rpc/fence.ts";
-import { correctLeases, forgetInTurn, sourceLeases, standbyLeases } from "./leases.ts";
+import { KeyspaceComparison } from "./comparison.ts";
+import { corruptAlarmIds, fenceIdOf } from "./rpc/fence.ts";
+import { reconcileLeases, expireCachedTtls, sourceLeases, standbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
-import type { Session } from "./session.ts";
+import type { FollowSession } from "./session.ts";
 import { readLimits } from "./source.ts";
-import { endFence } from "./users.ts";
+import { leaveTakeover } from "./users.ts";
 
-const LEASES_MS = 1000;
+const LEASES_POLL_MS = 1000;
 /** Up to this many leases, all TTLs are fetched again in every round. */
 const FEW_LEASES = 100;
-const FENCE_MS = 250;
-const USERS_MS = 2000;
+const FENCE_POLL_MS = 250;
+const USERS_POLL_MS = 2000;
 /** A task rests this many times as long as it has worked. */
 const REST_FACTOR = 10;
 /** A comparison may start this late, or stall for this long, before it is reported as overdue. */
@@ -25,7 +25,7 @@ const COMPARE_SLACK_MS = 60_000;
  * `compareEveryMs`.
  */
 async function repeat(
-  session: Session,
+  session: FollowSession,
   everyMs: number,
   work: (isThorough: boolean) => Promise<void>,
 ): Promise<void> {
@@ -42,17 +42,17 @@ async function repeat(
   }
 }
 
-export async function keepLeases(session: Session): Promise<void> {
+export async function pollLeases(session: FollowSession): Promise<void> {
   const { source, claim, parts } = session;
   let known = await standbyLeases(claim);
   for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
   let formerMs = claim.timeMs;
   let isLogged = false;
-  return repeat(session, LEASES_MS, async () => {
+  return repeat(session, LEASES_POLL_MS, async () => {
     // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
     const { timeMs } = claim;
     if (known.size <= FEW_LEASES) known.clear();
-    else forgetInTurn(known, formerMs, timeMs, parts.compareEveryMs);
+    else expireCachedTtls(known, formerMs, timeMs, parts.compareEveryMs);
     formerMs = timeMs;
     known = await sourceLeases(source, known);
     if (known.size > FEW_LEASES && !isLogged) {
@@ -62,45 +62,48 @@ export async function keepLeases(session: Session): Promise<void> {
         { leases: known.size },
       );
     }
-    await correctLeases(source, claim, known);
+    await reconcileLeases(source, claim, known);
   });
 }
 
-export function keepUsers(session: Session): Promise<void> {
-  return repeat(session, USERS_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
+export function pollUsers(session: FollowSession): Promise<void> {
+  return repeat(session, USERS_POLL_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
 }
 
 /**
  * Keeps the addresses of the source's members up to date. --source-is-lost must probe all members, and SOURCE may name
  * only some.
  */
-export function keepMembers(session: Session): Promise<void> {
+export function pollSourceMembers(session: FollowSession): Promise<void> {
   const { source, claim } = session;
-  return repeat(session, USERS_MS, async () => {
-    claim.note({ source: { advertised: await advertisedAddresses(source) } });
+  return repeat(session, USERS_POLL_MS, async () => {
+    claim.updateNotes({ source: { advertised: await advertisedAddresses(source) } });
     if (source.isRaftKv) await readLimits(session.parts.source, source);
   });
 }
 
 /** Ends an interrupted takeover whose fence somebody has lifted. */
-export function keepFence(session: Session): Promise<void> {
+export function pollFence(session: FollowSession): Promise<void> {
   const { source, claim } = session;
-  return repeat(session, FENCE_MS, async () => {
-    if (!isTakingOver(claim.phase) || (await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId)))
+  return repeat(session, FENCE_POLL_MS, async () => {
+    if (
+      !isTakingOver(claim.phase) ||
+      (await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId))
+    )
       return;
-    await endFence(session);
+    await leaveTakeover(session);
   });
 }
 
-export async function keepComparing(session: Session): Promise<void> {
+export async function comparePeriodically(session: FollowSession): Promise<void> {
   const { claim, parts } = session;
   const { compareEveryMs } = parts;
   let waitMs = Math.min(compareEveryMs, claim.notes.comparison.equalMs + compareEveryMs - claim.timeMs);
   for (; ; waitMs = compareEveryMs) {
     if (waitMs > 0)
-      claim.note({ comparison: { deadlineMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) } });
+      claim.updateNotes({ comparison: { deadlineMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) } });
     await session.pause(Math.max(0, waitMs));
-    await compare(session);
+    await compareAllKeys(session);
   }
 }
 
@@ -108,10 +111,10 @@ export async function keepComparing(session: Session): Promise<void> {
  * Compares all keys, and stores the result in the standby. If the revision is compacted meanwhile, the remaining keys
  * are compared at a later one.
  */
-export async function compare(session: Session): Promise<void> {
+export async function compareAllKeys(session: FollowSession): Promise<void> {
   const { claim, source } = session;
   const { clock, log } = session.parts;
-  const comparison = new Comparison(source, claim.standby);
+  const comparison = new KeyspaceComparison(source, claim.standby);
   const [equalMs, startMs] = [claim.timeMs, clock.nowMs()];
   let { revision } = claim.state;
   while (!comparison.isOver) {
@@ -121,10 +124,12 @@ export async function compare(session: Session): Promise<void> {
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
       const last = claim.notes.comparison;
       const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
-      claim.note({ comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) } });
+      claim.updateNotes({
+        comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) },
+      });
     } catch (error) {
       if (!isCompacted(error)) throw error;
-      await session.reaches(revision + 1);
+      await session.waitForRevision(revision + 1);
       ({ revision } = claim.state);
     }
   }

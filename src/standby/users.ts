@@ -7,16 +7,16 @@
  * 500, the agent reads "true 8", so it copies the users first. If the budget allows no snapshot yet, it sets
  * `isAwaited` instead, and only root can read the standby's keys until the users arrive (rule Y7).
  */
-import { rpc } from "../client-core/rpcs.ts";
-import { asksForLogin, latestRevision, USER_LIST, type Callee } from "./rpc/calls.ts";
-import type { Link, Side } from "./rpc/link.ts";
-import type { Connected, Looking } from "./claim.ts";
-import { hasOnlyMembersFrom } from "./members.ts";
+import { typedRpc } from "../client-core/rpcs.ts";
+import { probeAuthEnabled, latestRevision, USER_LIST, type RpcTarget } from "./rpc/calls.ts";
+import type { ClusterLink, ClusterAccess } from "./rpc/link.ts";
+import type { FollowContext, ReadOnlyFollowContext } from "./claim.ts";
+import { allMembersRunAtLeast } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
-import { alarmsOf } from "./rpc/fence.ts";
+import { corruptAlarmIds } from "./rpc/fence.ts";
 
-const AUTH_STATUS = rpc("etcdserverpb.Auth", "AuthStatus");
+const AUTH_STATUS = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /** AuthStatus needs etcd 3.5 on all members. Those of etcd 3.4 panic when they apply it, and again at each restart. */
 const AUTH_STATUS_MINOR = 5;
 /** Before etcd 3.6, anybody may change users and roles behind a fence. */
@@ -26,19 +26,19 @@ const SAFE_FENCE_MINOR = 6;
  * The auth revision of a source that has never had a user. No login is tried there, because etcd's alerts would count
  * the failure.
  */
-const NEVER_CHANGED = 1;
+const INITIAL_AUTH_REVISION = 1;
 /** A prefix that makes the stored mark differ from any mark of the source, so that the users are checked against a snapshot. */
-const DOUBTED = "doubted ";
+const UNVERIFIED_PREFIX = "doubted ";
 
 /** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
-const METRICS_REST_MS = 400;
+const METRICS_CHECK_PAUSE_MS = 400;
 /**
  * The minimum pause between checks of users that etcd writes to its log. The budget allows one entry a second, and
- * `keepUsers` uses half of that.
+ * `pollUsers` uses half of that.
  */
-const LOGGED_REST_MS = 2000;
+const LOGGED_CHECK_PAUSE_MS = 2000;
 
-export const FROZEN_USERS =
+export const FROZEN_USERS_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
 /**
@@ -46,26 +46,29 @@ export const FROZEN_USERS =
  * snapshot can show a change. `mayLog` allows a query that adds a log entry even if the source has authentication
  * disabled. Rejects with SideError.
  */
-export async function usersMarkOf(connected: Looking, mayLog: boolean = false): Promise<string | null> {
+export async function usersMarkOf(
+  connected: ReadOnlyFollowContext,
+  mayLog: boolean = false,
+): Promise<string | null> {
   const { parts, source, claim } = connected;
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
     // Disabling authentication changes the revision, but enabling it does not.
     const isEnabled =
       claim.notes.users.mark.endsWith(`true ${revision}`) ||
-      (revision > NEVER_CHANGED && (await asksForLogin(source)));
+      (revision > INITIAL_AUTH_REVISION && (await probeAuthEnabled(source)));
     return `${isEnabled} ${revision}`;
   }
   if (!source.isRaftKv) {
-    if (!mayLog && !(await asksForLogin(source))) return null;
-    if (!(await hasOnlyMembersFrom(parts.source, source, AUTH_STATUS_MINOR))) return null;
+    if (!mayLog && !(await probeAuthEnabled(source))) return null;
+    if (!(await allMembersRunAtLeast(parts.source, source, AUTH_STATUS_MINOR))) return null;
   }
   const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
   return `${enabled} ${authRevision}`;
 }
 
 /** Resolves to whether the source is known to have a change of users that still has to be copied. */
-export async function lacksUsers(connected: Looking): Promise<boolean> {
+export async function lacksUsers(connected: ReadOnlyFollowContext): Promise<boolean> {
   const { mark, isFrozen } = connected.claim.notes.users;
   return !isFrozen && ((await usersMarkOf(connected, true)) ?? mark) !== mark;
 }
@@ -74,32 +77,32 @@ export async function lacksUsers(connected: Looking): Promise<boolean> {
  * Forces the next check of users to use a snapshot. A source that was rolled back can reach the same auth revision with
  * other users, unless it has never had any.
  */
-export function doubtUsers({ claim }: Connected): void {
+export function invalidateUsersMark({ claim }: FollowContext): void {
   const { mark: usersMark } = claim.notes.users;
-  if (usersMark !== `false ${NEVER_CHANGED}` && !usersMark.startsWith(DOUBTED))
-    claim.note({ users: { mark: DOUBTED + usersMark } });
+  if (usersMark !== `false ${INITIAL_AUTH_REVISION}` && !usersMark.startsWith(UNVERIFIED_PREFIX))
+    claim.updateNotes({ users: { mark: UNVERIFIED_PREFIX + usersMark } });
 }
 
 /**
  * Returns whether the source is an etcd that serves anonymous calls. Authentication is then disabled, so its users have
  * no effect.
  */
-function isOpenToAll({ source, claim }: Connected): boolean {
+function isOpenToAll({ source, claim }: FollowContext): boolean {
   return !source.isRaftKv && source.isAnonymous && !claim.notes.users.mark.includes("true");
 }
 
 /** Returns the least time between two calls of `hasCurrentUsers`. */
-export function usersCheckRestMs(connected: Connected): number {
+export function usersCheckPauseMs(connected: FollowContext): number {
   const { parts, source } = connected;
-  if (source.isRaftKv || isOpenToAll(connected) || !parts.source.budget.isRationed) return 0;
-  return source.hasMetrics ? METRICS_REST_MS : LOGGED_REST_MS;
+  if (source.isRaftKv || isOpenToAll(connected) || !parts.source.budget.isThrottled) return 0;
+  return source.hasMetrics ? METRICS_CHECK_PAUSE_MS : LOGGED_CHECK_PAUSE_MS;
 }
 
 /**
  * Resolves to true unless there is a sign that the source's users or permissions differ from the standby's. Rejects
  * with RaftKvError.
  */
-export async function hasCurrentUsers(connected: Connected): Promise<boolean> {
+export async function hasCurrentUsers(connected: FollowContext): Promise<boolean> {
   if (isOpenToAll(connected)) {
     // If authentication has been enabled, this read makes the connection log in, so that it is no longer anonymous.
     await latestRevision(connected.source);
@@ -107,35 +110,35 @@ export async function hasCurrentUsers(connected: Connected): Promise<boolean> {
   }
   if (connected.claim.notes.users.isAwaited || connected.claim.notes.users.isFrozen) return false;
   const mark = await usersMarkOf(connected);
-  return !(await showsChange(connected, mark));
+  return !(await haveUsersChanged(connected, mark));
 }
 
-async function showsChange({ source, claim }: Connected, mark: string | null): Promise<boolean> {
-  const copiedMark = claim.notes.users.mark.replace(DOUBTED, "");
+async function haveUsersChanged({ source, claim }: FollowContext, mark: string | null): Promise<boolean> {
+  const copiedMark = claim.notes.users.mark.replace(UNVERIFIED_PREFIX, "");
   if (mark !== null) return mark !== copiedMark;
-  const isEnabled = await asksForLogin(source);
+  const isEnabled = await probeAuthEnabled(source);
   // If the auth revision was readable at the last copy, but is not now, assume that the users have changed.
-  return isEnabled !== (await checksRights(claim.standby)) || (isEnabled && copiedMark !== "");
+  return isEnabled !== (await hasAuthEnabled(claim.standby)) || (isEnabled && copiedMark !== "");
 }
 
 /**
  * Decides when to download a snapshot without a sign of changed users, if the source's auth revision cannot be read:
  * "quick" never does, "thorough" does if the source is known to have users, and "final" always does.
  */
-export type Effort = "quick" | "thorough" | "final";
+export type UsersCheckDepth = "quick" | "thorough" | "final";
 
 /**
  * Copies the users if they have changed. If the snapshot must wait, it records that the standby's users are stale
  * instead. Afterwards, the revisions received before this call may be copied. Calls must not overlap. Rejects with
  * RaftKvError.
  */
-export async function copyUsers(connected: Connected, effort: Effort): Promise<void> {
+export async function copyUsers(connected: FollowContext, effort: UsersCheckDepth): Promise<void> {
   const { source, claim } = connected;
   if (claim.notes.users.isFrozen) return;
   const hadUsers = await hasUsers(claim.standby);
   const usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
   const awaitsUsers =
-    (usersMark === null && claim.notes.users.isAwaited) || (await showsChange(connected, usersMark));
+    (usersMark === null && claim.notes.users.isAwaited) || (await haveUsersChanged(connected, usersMark));
   // Record stale users before the download, because the download may fail.
   if (awaitsUsers || claim.notes.users.isAwaited)
     await claim.save({ users: { isAwaited: awaitsUsers } }, { kind: "changed" });
@@ -146,8 +149,8 @@ export async function copyUsers(connected: Connected, effort: Effort): Promise<v
   // A standby without authentication cannot restrict reads to root, so no new keys are copied until it has the users.
   const holdsKeys =
     awaitsUsers &&
-    !(await checksRights(claim.standby)) &&
-    (usersMark?.startsWith("true") ?? (await asksForLogin(source)));
+    !(await hasAuthEnabled(claim.standby)) &&
+    (usersMark?.startsWith("true") ?? (await probeAuthEnabled(source)));
   const waitMs = await snapshotWaitMs(connected, holdsKeys ? "keys" : "users");
   if (waitMs <= 0) {
     await using snapshot = await SourceSnapshot.download(connected);
@@ -160,7 +163,7 @@ export async function copyUsers(connected: Connected, effort: Effort): Promise<v
 }
 
 /** Resolves to whether authentication is enabled. */
-export async function checksRights(standby: Callee): Promise<boolean> {
+export async function hasAuthEnabled(standby: RpcTarget): Promise<boolean> {
   return (await standby.call(AUTH_STATUS, {})).enabled;
 }
 
@@ -169,7 +172,7 @@ export async function checksRights(standby: Callee): Promise<boolean> {
  * read before the download, so that a change in between is detected later.
  */
 export async function copyUsersFrom(
-  connected: Connected,
+  connected: FollowContext,
   snapshot: SourceSnapshot,
   usersMark: string,
 ): Promise<void> {
@@ -177,32 +180,32 @@ export async function copyUsersFrom(
   const { users, usersDigest } = await snapshot.users();
   if (usersDigest === claim.notes.users.digest) {
     await claim.save({ users: { mark: usersMark, isAwaited: false } });
-  } else if (claim.notes.users.isFrozen || (await checksNoRights(connected))) {
+  } else if (claim.notes.users.isFrozen || (await mayBeUnsafelyFenced(connected))) {
     await claim.save({ users: { isFrozen: true } });
-    parts.log.warn(FROZEN_USERS);
+    parts.log.warn(FROZEN_USERS_MESSAGE);
   } else {
-    await claim.step({ users }, { users: { mark: usersMark, digest: usersDigest, isAwaited: false } });
+    await claim.writeStep({ users }, { users: { mark: usersMark, digest: usersDigest, isAwaited: false } });
     parts.log.info("the users and roles of the source are copied");
   }
 }
 
 /** Resolves to whether fencing this source would let unauthorized clients change its users. */
 export async function fenceSuspendsRights(
-  { parts, source }: Omit<Connected, "claim">,
-  standby: Callee,
+  { parts, source }: Omit<FollowContext, "claim">,
+  standby: RpcTarget,
 ): Promise<boolean> {
-  return (await hasUnsafeFence(parts.source, source)) && checksRights(standby);
+  return (await hasUnsafeFence(parts.source, source)) && hasAuthEnabled(standby);
 }
 
 /** Resolves to whether a member may run etcd before 3.6, which checks no permissions while it is fenced. */
-export async function hasUnsafeFence(side: Side, source: Link): Promise<boolean> {
-  return !source.isRaftKv && !(await hasOnlyMembersFrom(side, source, SAFE_FENCE_MINOR));
+export async function hasUnsafeFence(side: ClusterAccess, source: ClusterLink): Promise<boolean> {
+  return !source.isRaftKv && !(await allMembersRunAtLeast(side, source, SAFE_FENCE_MINOR));
 }
 
 /** Resolves to whether the source may be fenced now, in a way that lets unauthorized clients change its users. */
-export async function checksNoRights(connected: Connected): Promise<boolean> {
+export async function mayBeUnsafelyFenced(connected: FollowContext): Promise<boolean> {
   const { source, claim } = connected;
-  const mayBeFenced = isTakingOver(claim.phase) || (await alarmsOf(source)).length > 0;
+  const mayBeFenced = isTakingOver(claim.phase) || (await corruptAlarmIds(source)).length > 0;
   return mayBeFenced && claim.state.loads > 0 && fenceSuspendsRights(connected, claim.standby);
 }
 
@@ -210,7 +213,7 @@ export async function checksNoRights(connected: Connected): Promise<boolean> {
  * Returns from a takeover to the phase "following". If the source's users have changed while its fence suspended
  * permission checks, the standby stops copying users.
  */
-export async function endFence(connected: Connected): Promise<void> {
+export async function leaveTakeover(connected: FollowContext): Promise<void> {
   const { claim } = connected;
   if (!isTakingOver(claim.phase)) return;
   await claim.save({}, { kind: "changed" });
@@ -222,7 +225,7 @@ export async function endFence(connected: Connected): Promise<void> {
  * Resolves to whether the source's users are known to equal the standby's. It is false if that needs a snapshot, and
  * the budget allows none.
  */
-async function hasSameUsers(connected: Connected): Promise<boolean> {
+async function hasSameUsers(connected: FollowContext): Promise<boolean> {
   const { mark: usersMark, digest: usersDigest } = connected.claim.notes.users;
   const mark = await usersMarkOf(connected, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
@@ -232,6 +235,6 @@ async function hasSameUsers(connected: Connected): Promise<boolean> {
   return (await snapshot.users()).usersDigest === usersDigest;
 }
 
-export async function hasUsers(side: Callee): Promise<boolean> {
+export async function hasUsers(side: RpcTarget): Promise<boolean> {
   return (await side.call(USER_LIST, {})).users.length > 0;
 }

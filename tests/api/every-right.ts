@@ -1,4 +1,4 @@
-import type { Rights } from "../../src/auth/rights.ts";
+import type { Authorizer } from "../../src/auth/rights.ts";
 
 /** Every caller may do everything. */
 export const EVERY_RIGHT = {
@@ -7,4 +7,4 @@ export const EVERY_RIGHT = {
   authorOf: () => "",
   latest: async () => {},
   onChange: () => () => {},
-} as unknown as Rights;
+} as unknown as Authorizer;

@@ -56,7 +56,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     sendPart() {
       const [pressure, afterMs = 0] = situation.pressed ?? [];
       nowMs += afterMs;
-      if (pressure !== undefined) machine.store.segments.pins.press(Infinity, pressure);
+      if (pressure !== undefined) machine.store.segments.pins.evictBefore(Infinity, pressure);
     },
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),

@@ -14,10 +14,10 @@ import { GrpcServer } from "../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
-import { createClusterSecret, listensOn } from "../../src/auth/cluster-secret.ts";
-import { Guard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
-import { identityOf, type Identity, Authenticator } from "../../src/auth/identity.ts";
-import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
+import { createClusterSecret, recordListenStart } from "../../src/auth/cluster-secret.ts";
+import { AuthGuard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
+import { identityOf, type CallerIdentity, Authenticator } from "../../src/auth/identity.ts";
+import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES, type PrivilegeLevel } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 import { longTest } from "../long-test.ts";
@@ -77,7 +77,7 @@ async function serve(
   onCall: (served: ServerCall) => void = () => {},
 ): Promise<number> {
   const port = await freePorts(1);
-  const guard = new Guard({
+  const guard = new AuthGuard({
     isEncrypted: true,
     arePeersProven: true,
     authority: () => NO_USERS,
@@ -91,12 +91,12 @@ async function serve(
   });
   const tls = { credentials: credentialsAs("server"), needsClientCertificate: true, allowsPlain: false };
   const server = new GrpcServer({
-    ...serverOptions(Object.fromEntries(Array.from(CALLS.keys(), (path) => [path, method]))),
+    ...serverOptions(Object.fromEntries(Array.from(CALL_KIND_BY_PATH.keys(), (path) => [path, method]))),
     tls: options.isEncrypted === false ? null : tls,
     authorize: (each, path) => guard.check(each, path),
   });
   await server.listen(["127.0.0.1"], port);
-  listensOn(port);
+  recordListenStart(port);
   onCleanUp(() => server.close(0));
   return port;
 }
@@ -108,18 +108,18 @@ function clientOf(port: number, certificate: string | null): GrpcClient {
   return newClient(port, { open: () => openTls(`127.0.0.1:${port}`, tls) });
 }
 
-const CALLERS: readonly Caller[] = ["anybody", "user", "root", "server"];
+const CALLERS: readonly PrivilegeLevel[] = ["anybody", "user", "root", "server"];
 
 /** Makes every call, and returns those whose outcome is not the one in rights.ts. */
 async function wrongAnswers(
   client: GrpcClient,
-  caller: Caller,
+  caller: PrivilegeLevel,
   metadata: Metadata,
   condition: "authenticated" | "otherwise",
 ): Promise<readonly string[]> {
   const wrong: string[] = [];
-  for (const [path, kind] of CALLS) {
-    const isAllowed = CALLERS.indexOf(caller) >= CALLERS.indexOf(KINDS[kind][condition]);
+  for (const [path, kind] of CALL_KIND_BY_PATH) {
+    const isAllowed = CALLERS.indexOf(caller) >= CALLERS.indexOf(REQUIRED_PRIVILEGES[kind][condition]);
     const { error } = await call(client, path, "", { metadata });
     if ((error === null) !== isAllowed) wrong.push(`${path}: ${error?.message ?? "allowed"}`);
   }
@@ -133,7 +133,11 @@ const VOTE = "/raft.KeyValueStore/RequestVote";
 longTest("with TLS alone, certificates decide who may make each call", async () => {
   const port = await serve({});
   const address = `127.0.0.1:${port}`;
-  const check = async (certificate: string, caller: Caller, metadata: Metadata = []): Promise<void> => {
+  const check = async (
+    certificate: string,
+    caller: PrivilegeLevel,
+    metadata: Metadata = [],
+  ): Promise<void> => {
     const wrong = await wrongAnswers(clientOf(port, certificate), caller, metadata, "otherwise");
     expect([certificate, caller, wrong]).toEqual([certificate, caller, []]);
   };
@@ -147,7 +151,7 @@ longTest("with TLS alone, certificates decide who may make each call", async () 
 
 test("with authentication, tokens and the secret decide who may make each call", async () => {
   const port = await serve({ isEncrypted: false, authority: () => USERS });
-  const check = async (caller: Caller, metadata: Metadata): Promise<void> => {
+  const check = async (caller: PrivilegeLevel, metadata: Metadata): Promise<void> => {
     const wrong = await wrongAnswers(clientOf(port, null), caller, metadata, "authenticated");
     expect([caller, wrong]).toEqual([caller, []]);
   };
@@ -164,7 +168,7 @@ test("without TLS and authentication, anybody may call everything", async () => 
     ["token", "?"],
   ] as const;
   for (const metadata of [[], lies]) {
-    for (const path of CALLS.keys()) {
+    for (const path of CALL_KIND_BY_PATH.keys()) {
       expect([path, (await call(clientOf(port, null), path, "", { metadata })).error]).toEqual([path, null]);
     }
   }
@@ -200,7 +204,7 @@ test("callers that are refused learn why, and so does the log of the server", as
 });
 
 test("a call that is passed on has the rights of its client, and no others", async () => {
-  const identities: Identity[] = [];
+  const identities: CallerIdentity[] = [];
   const last = await serve({ authority: () => USERS }, (served) => identities.push(identityOf(served)));
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
@@ -246,7 +250,7 @@ test("a proof works only at one address, and only while the same process listens
   // The server compares two clocks, one of which has whole milliseconds.
   await Bun.sleep(20);
   // Another process may have listened there before, and got the proof.
-  listensOn(port);
+  recordListenStart(port);
   expect(await vote(proof)).toBe(false);
   expect(await vote(serverCredentials(`127.0.0.1:${port}`))).toBe(true);
 });
@@ -276,20 +280,20 @@ test("every call of the published services has its place in rights.ts", () => {
       });
   });
   expect(paths.length).toBeGreaterThan(40);
-  expect(paths.filter((path) => !CALLS.has(path))).toEqual([]);
+  expect(paths.filter((path) => !CALL_KIND_BY_PATH.has(path))).toEqual([]);
 });
 
 /** Returns the table of docs/security.md. */
 function table(): string {
-  const who: Readonly<Record<Caller, string>> = {
+  const who: Readonly<Record<PrivilegeLevel, string>> = {
     anybody: "anybody",
     user: "users",
     root: "root",
     server: "servers",
   };
-  const rows = Object.entries(KINDS).map(([name, { authenticated, otherwise }]) => {
+  const rows = Object.entries(REQUIRED_PRIVILEGES).map(([name, { authenticated, otherwise }]) => {
     const services = new Map<string, string[]>();
-    for (const [path, kind] of CALLS) {
+    for (const [path, kind] of CALL_KIND_BY_PATH) {
       const [, service = "", method = ""] = path.split("/");
       const shortName = service.slice(service.lastIndexOf(".") + 1);
       if (kind === name) services.set(shortName, [...(services.get(shortName) ?? []), method]);

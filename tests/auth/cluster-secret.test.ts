@@ -5,7 +5,7 @@ import { join } from "node:path";
 import {
   copyClusterSecret,
   createClusterSecret,
-  listensOn,
+  recordListenStart,
   ClusterSecret,
 } from "../../src/auth/cluster-secret.ts";
 
@@ -20,7 +20,7 @@ afterAll(() => {
 test("a proof stays valid when the clock is set forward", () => {
   createClusterSecret(join(directory, "secret"));
   const secret = new ClusterSecret(join(directory, "secret"));
-  listensOn(1);
+  recordListenStart(1);
   const proof = secret.proofFor("localhost:1") ?? "";
   setSystemTime(Date.now() + 3_600_000);
   expect(secret.isProven(proof, "127.0.0.1", 1)).toBe(true);
@@ -39,7 +39,7 @@ test("a given secret counts between machines, but only at the member that was ca
   const addresses = ["m1.test:7"];
   const secret = new ClusterSecret(null, { text: "a".repeat(32), addresses });
   const other = new ClusterSecret(null, { text: "b".repeat(32), addresses });
-  listensOn(7);
+  recordListenStart(7);
   const proofs = [secret.proofFor("m1.test:7"), secret.proofFor("m2.test:7"), other.proofFor("m1.test:7")];
   expect(proofs.map((proof) => secret.isProven(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);
 });

@@ -4,13 +4,13 @@ import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
-import { Guard } from "../../src/auth/guard.ts";
+import { AuthGuard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
-import { authorityOf, reading, Rights } from "../../src/auth/rights.ts";
+import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
+import { authorityOf, readPermissionsFor, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
@@ -34,7 +34,7 @@ const ANN = {
   header: (name: string) => (name === "token" ? "t" : null),
   record: new CallRecord(),
   remainingMs: null,
-} as unknown as Caller;
+} as unknown as StoreCaller;
 NO_AUTHENTICATOR.identify(ANN as never, () => "ann");
 
 /**
@@ -77,8 +77,8 @@ function serverAfter(
       refusals.push(error.message);
       return error;
     },
-  } as unknown as Guard;
-  const rights = new Rights(guard, node, machine, machine);
+  } as unknown as AuthGuard;
+  const rights = new Authorizer(guard, node, machine, machine);
   const headers = new ResponseHeaders("c", 0, () => 1);
   const access = new StoreAccess(
     node,
@@ -172,20 +172,24 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
 test("a stream from before authentication was enabled goes on if its certificate has the rights", () => {
   const machine = machineAfter(WRITER.slice(0, -1).map(authCommand));
   const authority = authorityOf(machine, () => "");
-  const guard = new Guard({ isEncrypted: true, authenticator: NO_AUTHENTICATOR, authority: () => authority });
-  const rights = new Rights(guard, { status: () => ({}) } as Node, machine, machine);
+  const guard = new AuthGuard({
+    isEncrypted: true,
+    authenticator: NO_AUTHENTICATOR,
+    authority: () => authority,
+  });
+  const rights = new Authorizer(guard, { status: () => ({}) } as Node, machine, machine);
   const holders = ["ann", "bob", undefined].map((CN) => {
     const certificate = { toLegacyObject: () => ({ subject: { CN } }) };
     return rights.check(
       {
         connection: { certificate },
         header: (name: string) => (name === ":path" ? "/etcdserverpb.Watch/Watch" : null),
-      } as unknown as Caller,
-      () => reading(["k"]),
+      } as unknown as StoreCaller,
+      () => readPermissionsFor(["k"]),
     );
   });
   const goOn = (): boolean[] =>
-    holders.map((holder) => rights.refusalOf(holder, () => reading(["k"])) === null);
+    holders.map((holder) => rights.refusalOf(holder, () => readPermissionsFor(["k"])) === null);
   applyAll(machine, WRITER.slice(-1).map(authCommand));
   expect(goOn()).toEqual([true, false, false]);
   applyAll(machine, [authCommand(REVOKED)]);

@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { encodeText } from "../../src/base/text.ts";
-import { formatLine, readLines } from "../../src/backup/json-lines.ts";
-import { LineError, type Line } from "../../src/backup/records.ts";
+import { formatLine, readJsonLines } from "../../src/backup/json-lines.ts";
+import { LineError, type ImportLine } from "../../src/backup/records.ts";
 import { longTest } from "../long-test.ts";
 
 /** Reads the text as a stream of chunks of that size. Returns the lines before the first bad one, and its error. */
 async function read(text: string | Uint8Array, chunkBytes = 7) {
   const bytes = Buffer.from(text);
-  const lines: Line[] = [];
+  const lines: ImportLine[] = [];
   async function* chunks(): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < bytes.length; at += chunkBytes) yield bytes.subarray(at, at + chunkBytes);
   }
   try {
-    for await (const some of readLines(chunks())) lines.push(...some);
+    for await (const some of readJsonLines(chunks())) lines.push(...some);
   } catch (error) {
     if (!(error instanceof LineError)) throw error;
     return { lines, error: `${error.lineNumber}: ${error.message}` };
@@ -84,7 +84,7 @@ async function* endlessLine(): AsyncGenerator<Uint8Array> {
 
 longTest("I3: a line without an end is an error, and does not fill the memory", async () => {
   const reading = (async () => {
-    for await (const _ of readLines(endlessLine()));
+    for await (const _ of readJsonLines(endlessLine()));
   })();
   await expect(reading).rejects.toThrow("it has more than 33554432 bytes");
 });

@@ -2,13 +2,13 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { readBackupFile } from "../../src/backup/backup-file.ts";
 import {
-  countKeys,
+  countPresentKeys,
   openPresentKeys,
   type PresentKey,
   type PresentKeys,
 } from "../../src/backup/present-keys.ts";
 import { defined } from "../../src/base/assert.ts";
-import { ALL_KEYS } from "../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../src/engine/kv/store/revision-store.ts";
 import { recordedDisk } from "../engine/storage/releases/recorded.ts";
 
 function contentOf({ key, value, lease }: PresentKey): PresentKey {
@@ -16,7 +16,7 @@ function contentOf({ key, value, lease }: PresentKey): PresentKey {
 }
 
 async function readAll(keys: PresentKeys): Promise<readonly PresentKey[]> {
-  const pages = await Array.fromAsync(keys.pages(ALL_KEYS));
+  const pages = await Array.fromAsync(keys.pages(FULL_KEY_RANGE));
   return pages.flatMap((page) => Array.from(page, contentOf));
 }
 
@@ -27,9 +27,9 @@ test.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"])
     await using backup = await readBackupFile(fs, "/backup");
     await using keys = await openPresentKeys(fs, "/backup", tmpdir());
     const { store } = backup.state;
-    const versions = Array.from(store.versionsAt(ALL_KEYS, store.revision));
+    const versions = Array.from(store.versionsAt(FULL_KEY_RANGE, store.revision));
     expect(await readAll(keys)).toEqual(versions.filter((version) => version !== null).map(contentOf));
-    expect(await countKeys(keys)).toBe(store.size);
+    expect(await countPresentKeys(keys)).toBe(store.size);
   },
 );
 
@@ -45,5 +45,5 @@ test("without a place for the temporary file, the keys are still read", async ()
   const fs = (await recordedDisk("95f98a20")).mount();
   await using usual = await openPresentKeys(fs, "/backup", tmpdir());
   await using keys = await openPresentKeys(fs, "/backup", "/dev/null/no-directory");
-  expect(await countKeys(keys)).toBe(await countKeys(usual));
+  expect(await countPresentKeys(keys)).toBe(await countPresentKeys(usual));
 });

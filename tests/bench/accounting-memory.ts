@@ -4,7 +4,7 @@
  */
 import { heapStats } from "bun:jsc";
 import { Accounting } from "../../src/api/load/accounting.ts";
-import { FinishedCalls, type Client } from "../../src/api/load/finished-calls.ts";
+import { FinishedCalls, type CallingClient } from "../../src/api/load/finished-calls.ts";
 import type { Authenticator } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
@@ -23,7 +23,7 @@ const BOUND_MB = 20;
 class ManyClients extends FinishedCalls {
   number = 0;
 
-  override clientOf(): Client {
+  override clientOf(): CallingClient {
     const { number } = this;
     return {
       address: `10.0.${number >> 8}.${number & 255}`,

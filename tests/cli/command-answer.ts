@@ -1,17 +1,17 @@
 import { runCommandLine } from "../../src/cli/command-line.ts";
-import { failed, type Done } from "../../src/cli/shared/result.ts";
+import { failureResult, type FinishedResult } from "../../src/cli/shared/result.ts";
 
 /** Runs a command in this process. Returns what main.ts would print, and the exit code. */
 export async function runCommand(
   args: readonly string[],
   signal: AbortSignal = new AbortController().signal,
-): Promise<Done> {
+): Promise<FinishedResult> {
   try {
     const result = await runCommandLine(args);
     if (result.kind === "done") return result;
     if (result.kind === "job") return await result.run(signal);
   } catch (error) {
-    return failed(error);
+    return failureResult(error);
   }
   throw new Error("a service does not end by itself");
 }

@@ -1,7 +1,7 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import { COMMANDS } from "../../src/cli/command-line.ts";
+import { COMMAND_GROUPS } from "../../src/cli/command-line.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { raftkv } from "./raftkv-process.ts";
 import { Deployment } from "../harness/deployment.ts";
@@ -144,7 +144,8 @@ test("raftkv --help fits a terminal of 80 by 24 with the next prompt, and names 
   expect(lines.length).toBeLessThan(24);
   expect(lines.filter((line) => line.length > 80)).toEqual([]);
   const words = help.split(/[\s,]+/);
-  for (const { name } of Object.values(COMMANDS).flat()) expect(words).toContain(name.replace(/ .*/, ""));
+  for (const { name } of Object.values(COMMAND_GROUPS).flat())
+    expect(words).toContain(name.replace(/ .*/, ""));
 });
 
 test.each(["--mode frontend", "--start 3"])(

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { errorNameOf, type ErrorName } from "../../src/client-core/error-names.ts";
-import { classify, endingOf, isNamed } from "../../src/client-core/meaning.ts";
+import { classify, errorStatusOf, hasErrorName } from "../../src/client-core/meaning.ts";
 import { ETCD_ERRORS, etcdError, NOT_PROPOSED, type EtcdErrorText } from "../../src/net/wire/etcd-errors.ts";
 import { statusOf } from "../sdk/sessions/scripted-servers.ts";
 
@@ -22,8 +22,8 @@ test.each<[string, ErrorName | null]>([
 test("an error is the same over both transports, with and without its reason", () => {
   for (const error of (Object.keys(ETCD_ERRORS) as EtcdErrorText[]).map(etcdError))
     for (const reason of [error.reason, ""])
-      expect(endingOf(statusOf({ code: error.status, details: error.message, reason }))).toEqual(
-        endingOf(error),
+      expect(errorStatusOf(statusOf({ code: error.status, details: error.message, reason }))).toEqual(
+        errorStatusOf(error),
       );
 });
 
@@ -36,11 +36,11 @@ test("the status among the causes decides, unless an earlier attempt is in doubt
     new RaftKvError("unknownOutcome", "in doubt", { cause }),
     new RaftKvError("invalidArgument", "etcdserver: request is too large"),
   ];
-  expect(errors.map((error) => isNamed(error, "resultTooLarge"))).toEqual([true, false, false]);
+  expect(errors.map((error) => hasErrorName(error, "resultTooLarge"))).toEqual([true, false, false]);
 });
 
 test("C2: only from RaftKV does an exceeded deadline show that a write was not proposed", () => {
-  expect([true, false].map((isRaftKv) => classify(endingOf(NOT_PROPOSED), isRaftKv).effect)).toEqual([
+  expect([true, false].map((isRaftKv) => classify(errorStatusOf(NOT_PROPOSED), isRaftKv).effect)).toEqual([
     "none",
     "unknown",
   ]);

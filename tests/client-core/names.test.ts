@@ -4,7 +4,7 @@ import { createServer, type ServerHttp2Stream } from "node:http2";
 import type { AddressInfo } from "node:net";
 import * as grpc from "@grpc/grpc-js";
 import { SocketChannel } from "../../src/client-core/channel.ts";
-import { Connection } from "../../src/client-core/connection.ts";
+import { FailoverConnection } from "../../src/client-core/connection.ts";
 import { RPCS } from "../../src/client-core/rpcs.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 
@@ -38,7 +38,7 @@ test.each(["keeps", "rotates"])(
       if (++lookups > 8) connection.close();
       return order === "rotates" && lookups % 2 === 0 ? [HEALTHY, CUT_OFF] : [CUT_OFF, HEALTHY];
     };
-    const connection: Connection = new Connection({
+    const connection: FailoverConnection = new FailoverConnection({
       grpc,
       dial: (address, round) => new SocketChannel(grpc, address, { lookUp, secure: null, round }),
       headersOf: () => ({}),

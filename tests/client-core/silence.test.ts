@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { CHECK_MS, Silence } from "../../src/client-core/silence.ts";
+import { CHECK_MS, SilenceDetector } from "../../src/client-core/silence.ts";
 
 test("a download excuses silence only until it is answered", () => {
-  const silence = new Silence(CHECK_MS);
+  const silence = new SilenceDetector(CHECK_MS);
   const receivedBytes = 1_000_000;
   const isTooLongAfterTwoChecks = (): boolean => {
     silence.check(receivedBytes);
@@ -10,6 +10,6 @@ test("a download excuses silence only until it is answered", () => {
     return silence.isTooLong;
   };
   expect(isTooLongAfterTwoChecks()).toBe(false);
-  silence.answered();
+  silence.recordAnswer();
   expect(isTooLongAfterTwoChecks()).toBe(true);
 });

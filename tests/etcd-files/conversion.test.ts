@@ -5,13 +5,13 @@ import { Random } from "../../src/base/random.ts";
 import { META, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
 import { needsConversion, replaceEtcdFiles } from "../../src/etcd-files/conversion-files.ts";
 import {
-  convertedBeginning,
+  convertedInitialState,
   convertedCluster,
   convertedMembers,
   type ConvertedCluster,
 } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { changeOf } from "../../src/etcd-files/logged-change.ts";
+import { loggedChangeOf } from "../../src/etcd-files/logged-change.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import { longTest } from "../long-test.ts";
@@ -34,7 +34,7 @@ async function convert(
   const cluster = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
   await meanwhile();
   await replaceEtcdFiles(fs, etcd, () =>
-    createServerStorage(fs, path, cluster.identity, convertedBeginning(cluster, cluster.state.auth)),
+    createServerStorage(fs, path, cluster.identity, convertedInitialState(cluster, cluster.state.auth)),
   );
 }
 
@@ -63,7 +63,7 @@ describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
     const clusters = await Promise.all(["/a", "/b", "/c"].map((path) => clusterIn(fs, path)));
     expect(clusters.map(({ identity }) => identity.serverId)).toEqual([0, 1, 2]);
     expect(new Set(clusters.map(({ identity }) => identity.clusterId)).size).toBe(1);
-    const snapshot = clusters[0] && convertedBeginning(clusters[0], clusters[0].state.auth).snapshot;
+    const snapshot = clusters[0] && convertedInitialState(clusters[0], clusters[0].state.auth).snapshot;
     expect(snapshot?.configuration).toEqual(
       [0, 1, 2, 3].map((id) => ({ id, address: `127.0.0.1:2380${id + 1}`, voter: id < 3 })),
     );
@@ -257,7 +257,7 @@ describe("a conversion", async () => {
 
 /** Returns what an entry changes whose request has this field. */
 function of(field: number, request: Buffer): unknown {
-  return changeOf(
+  return loggedChangeOf(
     encodeMessage([
       [
         4,
@@ -285,7 +285,7 @@ test("an entry of etcd's log counts as a write unless it is known to be somethin
   expect([4, 5, 6, 1100, 12_345].map((field) => of(field, message))).toEqual(
     ["keys", "keys", "keys", "write", "write"].map((kind) => ({ kind })),
   );
-  expect([of(1012, message), of(2, v2Put("/0/version")), changeOf(Buffer.alloc(0))]).toEqual([
+  expect([of(1012, message), of(2, v2Put("/0/version")), loggedChangeOf(Buffer.alloc(0))]).toEqual([
     null,
     null,
     null,

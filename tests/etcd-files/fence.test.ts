@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { bboltFile, entryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
+import { bboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
@@ -52,7 +52,7 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
     index.writeUInt32BE(999 + words.indexOf("|"), 4);
     const copyOf = (bucket: string) => () =>
       Array.from(bolt.items(bucket), ({ key, value }) =>
-        entryOf(key.toString("latin1"), `${key}` === META_KEYS.index ? index : Buffer.from(value)),
+        boltEntryOf(key.toString("latin1"), `${key}` === META_KEYS.index ? index : Buffer.from(value)),
       );
     const keys = alarmed.map((id) =>
       encodeMessage([
@@ -62,7 +62,7 @@ describe.each(["3.4.23", "3.7.4"])("a fence of etcd %s", async (version) => {
     );
     const buckets = {
       ...Object.fromEntries(Object.values(BUCKETS).map((name) => [name, copyOf(name)])),
-      [BUCKETS.alarm]: () => keys.toSorted().map((key) => entryOf(key, Buffer.alloc(0))),
+      [BUCKETS.alarm]: () => keys.toSorted().map((key) => boltEntryOf(key, Buffer.alloc(0))),
     };
     const chunks = [...bboltFile(buckets, 1000)].filter((chunk) => chunk !== null);
     await fs.writeFile(path, Buffer.concat(chunks.map(({ bytes }) => bytes)));

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { Tokens } from "../../src/auth/tokens.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
-import { bboltFile, entryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
+import { bboltFile, boltEntryOf } from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import type { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { defined } from "../../src/base/assert.ts";
 import { Random } from "../../src/base/random.ts";
-import { ALL_KEYS, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { initialConfiguration } from "../../src/engine/raft/configuration.ts";
 import { readBackupFile, readBumpedBackup } from "../../src/backup/backup-file.ts";
 import {
@@ -22,7 +22,7 @@ import {
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS, META_KEYS } from "../../src/etcd-files/schema.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import { restoredBeginning } from "../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import type { KvState } from "../../src/engine/kv/state/kv-state.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
@@ -37,7 +37,7 @@ const IDENTITY = { clusterId: "new", serverId: 0, members: initialConfiguration(
 async function restored(fs: FileSystem, path: string, bump = 0, directory = "/state"): Promise<KvState> {
   {
     await using backup = await readBumpedBackup(fs, path, bump);
-    await createServerStorage(fs, directory, IDENTITY, restoredBeginning(backup, IDENTITY));
+    await createServerStorage(fs, directory, IDENTITY, restoredInitialState(backup, IDENTITY));
   }
   const { storage, recovered } = await openServerStorage(fs, directory, 0);
   await storage.close(true);
@@ -48,7 +48,7 @@ async function restored(fs: FileSystem, path: string, bump = 0, directory = "/st
 /** Returns the keys as etcdctl prints them in JSON. */
 function keysAt(store: RevisionStore, revision: number): object[] {
   const keys: object[] = [];
-  scan(store, ALL_KEYS, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
+  scan(store, FULL_KEY_RANGE, revision, ({ key, value, createRevision, modRevision, version, lease }) => {
     keys.push({
       key: btoa(key),
       create_revision: createRevision,
@@ -197,7 +197,7 @@ describe("a database without a SHA-256", async () => {
 
 test.each([0, 0xffff])("a leaf that claims %d items is refused, not skipped", async (count) => {
   const entries = Array.from({ length: 200 }, (_, n) =>
-    entryOf(`${1000 + n}`, Buffer.from(`value ${n}`.padEnd(100))),
+    boltEntryOf(`${1000 + n}`, Buffer.from(`value ${n}`.padEnd(100))),
   );
   const bytes = Buffer.concat(
     [...bboltFile({ items: () => entries }, 1000)].flatMap((chunk) => chunk?.bytes ?? []),
@@ -262,7 +262,9 @@ describe("a database with other items", () => {
         bolt.items(name),
         ({ key, value }) => [key.toString("latin1"), value] as const,
       );
-      const entries = (name === bucket ? change(items) : items).map(([key, value]) => entryOf(key, value));
+      const entries = (name === bucket ? change(items) : items).map(([key, value]) =>
+        boltEntryOf(key, value),
+      );
       return [name, () => entries] as const;
     });
     const chunks = [...bboltFile(Object.fromEntries(buckets), 1000)].flatMap((chunk) => chunk?.bytes ?? []);
@@ -330,7 +332,11 @@ describe("a database with other items", () => {
     const tokens = new Tokens(machine, () => 0, 1000);
     const early = tokens.issue("root", machine.auth.revision);
     expect(() => tokens.userOf(early)).toThrow("invalid auth token");
-    machine.auth = machine.auth.after({ kind: "addUser", user: "ann", passwordHash: "salted" }) as AuthState;
+    machine.auth = machine.auth.withChange({
+      kind: "addUser",
+      user: "ann",
+      passwordHash: "salted",
+    }) as AuthState;
     expect(() => tokens.userOf(early)).toThrow("invalid auth token");
     expect(tokens.userOf(tokens.issue("ann", machine.auth.revision))).toBe("ann");
   });

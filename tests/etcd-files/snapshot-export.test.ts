@@ -9,9 +9,14 @@ import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion } from "../../src/engine/kv/key-version.ts";
 import type { Limit } from "../../src/engine/kv/limits.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
-import { ALL_KEYS, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile, type Backup } from "../../src/backup/backup-file.ts";
-import { bboltFile, entryOf, type Buckets, type FileChunk } from "../../src/etcd-files/bbolt/bulk-writer.ts";
+import {
+  bboltFile,
+  boltEntryOf,
+  type Buckets,
+  type FileChunk,
+} from "../../src/etcd-files/bbolt/bulk-writer.ts";
 import { BoltReader } from "../../src/etcd-files/bbolt/reader.ts";
 import { BUCKETS, CLUSTER_KEYS } from "../../src/etcd-files/schema.ts";
 import { convertedCluster, convertedMembers } from "../../src/etcd-files/converted-cluster.ts";
@@ -134,7 +139,7 @@ function shown({ key, value, createRevision, modRevision, version, lease }: KeyV
 function visible(store: RevisionStore): unknown {
   const { revision, compactedRevision } = store;
   const oldest: string[] = [];
-  scan(store, ALL_KEYS, Math.max(1, compactedRevision), (version) => oldest.push(shown(version)));
+  scan(store, FULL_KEY_RANGE, Math.max(1, compactedRevision), (version) => oldest.push(shown(version)));
   const changes = Array.from(store.history.between(compactedRevision, revision), shown);
   const leased = LEASES.map((id) => [...(store.leases.get(id)?.keys ?? [])].toSorted());
   return { revision, compactedRevision, oldest, changes, leased };
@@ -194,7 +199,7 @@ test.each([0, 1, 2, 119, 120, 121, 122, 240])(
   async (count) => {
     const keys = Array.from({ length: count }, (_, n) => `${n}`.padStart(4, "0"));
     const bolt = await readerOf(
-      fileOf({ b: () => keys.map((key) => entryOf(key, Buffer.alloc(4050, key))) }),
+      fileOf({ b: () => keys.map((key) => boltEntryOf(key, Buffer.alloc(4050, key))) }),
     );
     expect(Array.from(bolt.items("b"), ({ key, value }) => `${key} ${value.subarray(0, 4)}`)).toEqual(
       keys.map((key) => `${key} ${key}`),
@@ -226,7 +231,7 @@ test("G6: a damaged value ends the snapshot before its hash", () => {
   const [segment] = machine.store.segments.all();
   if (segment === undefined) throw new Error("no segment");
   segment.seal();
-  segment.values.wrote(segment.values.size);
+  segment.values.markWritten(segment.values.size);
   segment.values.file = {
     readInto: (target, at, length) => void target.fill(0, at, at + length),
     damaged() {
@@ -254,9 +259,9 @@ test("the bucket of RaftKV counts after a bump by etcdutl, and not after etcd ha
     [HEADER.clusterId, ARGON2],
     ["etcd", null],
   ];
-  expect(await foundWith({ cluster: () => [entryOf(CLUSTER_KEYS.version, Buffer.from("3.7.0"))] })).toEqual(
-    stale,
-  );
+  expect(
+    await foundWith({ cluster: () => [boltEntryOf(CLUSTER_KEYS.version, Buffer.from("3.7.0"))] }),
+  ).toEqual(stale);
   expect(await foundWith(await bucketsAfter(() => take(machine, "bump"), "key", "meta"))).toEqual(fresh);
   const write = command({
     kind: "operation",
@@ -268,9 +273,9 @@ test("the bucket of RaftKV counts after a bump by etcdutl, and not after etcd ha
   ).toEqual(stale);
 });
 
-function entriesIn(bolt: BoltReader, bucket: string): ReturnType<typeof entryOf>[] {
+function entriesIn(bolt: BoltReader, bucket: string): ReturnType<typeof boltEntryOf>[] {
   return Array.from(bolt.items(bucket), ({ key, value }) =>
-    entryOf(key.toString("latin1"), Buffer.from(value)),
+    boltEntryOf(key.toString("latin1"), Buffer.from(value)),
   );
 }
 
@@ -294,7 +299,7 @@ test("B8: a data directory that etcdutl has made from the file keeps the limits,
 });
 
 function seenIn(machine: Stamped): unknown {
-  return [ALL_KEYS, singleKey("old")].map((range) => machine.changes({ range }));
+  return [FULL_KEY_RANGE, singleKey("old")].map((range) => machine.changes({ range }));
 }
 
 test("B8, H3: a snapshot keeps times and authors, also those of keys from before the compaction", async () => {

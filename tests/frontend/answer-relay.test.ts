@@ -10,7 +10,7 @@ import { etcdRoutes } from "../../src/frontend/etcd-routes.ts";
 import { routedKeys, Router } from "../../src/frontend/router.ts";
 import type { ClientCall } from "../../src/net/grpc/client/client-call.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
-import { frameMessage, PREFIX_BYTES, prefixOf } from "../../src/net/grpc/message.ts";
+import { frameMessage, PREFIX_BYTES, lengthPrefixOf } from "../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { streaming } from "../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
@@ -209,7 +209,7 @@ longTest("I4: a large event for many unread watch streams stays at the server", 
 function failAfter(bytes: number, path: string, response: Buffer): void {
   const method = unary((_, call) => {
     if (fakes.store(0).role !== "leader") throw etcdError("server stopped");
-    call.send(prefixOf(response.length));
+    call.send(lengthPrefixOf(response.length));
     call.send(response.subarray(0, bytes));
     void call.whenDrained().then(() => {
       if (!call.isOver) {
@@ -277,7 +277,7 @@ longTest("I3: such a read is not gathered beyond 64 MiB, so it fails with its se
 longTest("a long range continues at the next leader if its server falls silent", async () => {
   const response = responseOf(6 * MIB);
   const freeze = unary((_, call) => {
-    call.send(prefixOf(response.length));
+    call.send(lengthPrefixOf(response.length));
     call.send(response.subarray(0, 3 * MIB));
     void call.whenDrained().then(() => {
       if (call.isOver) return call.end();

@@ -299,7 +299,7 @@ test("a client that gives up ends its call at the server", async () => {
     const ended = Promise.withResolvers<void>();
     serveStream(0, path, async (stream) => {
       begun.resolve();
-      await stream.over();
+      await stream.whenAborted();
       ended.resolve();
     });
     const abort = new AbortController();

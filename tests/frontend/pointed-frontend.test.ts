@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
-import { startPointedFrontend, type Frontend } from "../../src/frontend/frontend.ts";
+import { startRoutingFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import type { Seed } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
@@ -49,7 +49,7 @@ afterEach(async () => {
 });
 
 async function point(...seeds: readonly Seed[]): Promise<void> {
-  frontend = await startPointedFrontend({
+  frontend = await startRoutingFrontend({
     config,
     tls: null,
     authenticator: NO_AUTHENTICATOR,

@@ -1,11 +1,6 @@
 import { expect, test } from "bun:test";
 import { probes } from "../../src/api/http/probes.ts";
-import {
-  clusterNotes,
-  clusterProblems,
-  turnsClientsAway,
-  serverProblems,
-} from "../../src/health/problems.ts";
+import { clusterNotes, clusterProblems, isNotServing, serverProblems } from "../../src/health/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { members, vitals } from "./fake-members.ts";
@@ -98,5 +93,5 @@ test.each<[Partial<ServerStatus>, boolean]>([
   [{ stall: "disk" }, true],
   [{ stall: "commit" }, true],
 ])("whether a server with %j hangs is %j", (parts, expected) => {
-  expect(turnsClientsAway(serverProblems(serverStatus(parts)))).toBe(expected);
+  expect(isNotServing(serverProblems(serverStatus(parts)))).toBe(expected);
 });

@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { CLIENT_CALL } from "../../src/net/wire/client-call.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { WriteIds } from "../../src/client-core/write-ids.ts";
+import { WriteIdAllocator } from "../../src/client-core/write-ids.ts";
 import { EtcdApi } from "../conformance/any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
@@ -37,7 +37,7 @@ longTest.each(["member", "frontend"])(
       const request = { key: Buffer.from(name), value: Buffer.from(name), prev_kv: true };
       return api.call("KV/Put", request, { metadata: { token, [CLIENT_CALL]: ids } });
     };
-    const ids = new WriteIds();
+    const ids = new WriteIdAllocator();
     await put("alice", ids.next("alice", 1).header(false));
     const id = ids.next("alice", 1);
     const replay = async () => {

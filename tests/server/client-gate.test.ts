@@ -22,7 +22,7 @@ test.each([
   const call = { fail: ({ message }: Error) => outcome.resolve(message) } as unknown as ServerCall;
   const gate = new ClientGate();
   gate.holdUntil(hold.promise);
-  gate.methodsOf(port).get(path)?.(call);
+  gate.wrapMethods(port).get(path)?.(call);
   expect(method).not.toHaveBeenCalled();
   hasRight = keepsRight;
   hold.resolve(true);

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { TIGHT_BYTES } from "../../src/engine/node/upkeep/disk-policy.ts";
+import { EARLY_RECLAIM_BYTES } from "../../src/engine/node/upkeep/disk-policy.ts";
 import { RETIRED_MARK } from "../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../src/sim/lifecycle/drive.ts";
 import { longTest } from "../long-test.ts";
@@ -10,12 +10,12 @@ longTest("P15: set-aside files stay on a small disk until their space is needed"
     const [member] = site.machines;
     const { disk, volume } = member.drive;
     const hasSetAside = (): boolean => volume.files().some(({ path }) => path.includes("set-aside-"));
-    disk.capacityBytes = TIGHT_BYTES / 2;
+    disk.capacityBytes = EARLY_RECLAIM_BYTES / 2;
     await site.create();
     await member.stop();
     await disk.mount().writeFile(`${DATA_DIRECTORY}/server_0/${RETIRED_MARK}`, new Uint8Array());
     member.start();
-    await site.require("the member has rejoined", () => site.votes(member));
+    await site.requireEventually("the member has rejoined", () => site.isVoting(member));
     await site.sleep(30_000);
     expect(hasSetAside()).toBe(true);
     disk.capacityBytes = disk.usedBytes;

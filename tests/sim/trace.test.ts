@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { Trace, type TraceEvent } from "../../src/sim/trace.ts";
+import { SimTrace, type TraceEvent } from "../../src/sim/trace.ts";
 
 const EVENT: TraceEvent = { atUs: 5, subject: "server 1", what: "starts" };
 
 function hashOf(...events: readonly TraceEvent[]): string {
-  const trace = new Trace(null);
+  const trace = new SimTrace(null);
   for (const { atUs, ...event } of events) trace.add(atUs, event);
   return trace.hash;
 }

@@ -2,9 +2,9 @@ import { expect, test } from "bun:test";
 import { emptyVolume } from "../../src/sim/lifecycle/disasters.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
-import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Agent } from "../../src/standby/agent.ts";
-import { align } from "../../src/standby/alignment.ts";
+import { nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { StandbyAgent } from "../../src/standby/agent.ts";
+import { planCatchUp } from "../../src/standby/alignment.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -22,8 +22,10 @@ import {
 } from "./simulated-pair.ts";
 
 async function addUser(source: Site, name: string): Promise<void> {
-  const add = request("Auth/UserAdd", [1, name], nested(3, [1, 1]));
-  await source.require("a user", async () => source.isGenuine(await source.call(source.machines[0], add)));
+  const add = request("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
+  await source.requireEventually("a user", async () =>
+    source.isFromRealCluster(await source.call(source.machines[0], add)),
+  );
 }
 
 function hasUser(pair: SitePair, name: string): boolean {
@@ -40,13 +42,13 @@ longTest("a standby gets the users of a rolled-back source before its revisions"
     await rollBack();
     // Both histories now have the same number of changes of users.
     await addUser(source, "present");
-    await source.require("a key", () => pair.workload.putKept());
+    await source.requireEventually("a key", () => pair.workload.putPermanentKey());
     const { revision } = standbyState(pair);
     await replaceAgent(pair, (parts) => ({
       ...parts,
       createScratch: () => source.sleep(2000).then(() => parts.createScratch()),
     }));
-    await source.require("the next revision", () => standbyState(pair).revision > revision);
+    await source.requireEventually("the next revision", () => standbyState(pair).revision > revision);
     expect([hasUser(pair, "former"), hasUser(pair, "present")]).toEqual([false, true]);
   }),
 );
@@ -64,7 +66,7 @@ longTest("Y4: a standby without keys keeps its users when the source comes back 
       machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
       machine.start();
     }
-    await source.adopt(source.machines[0]);
+    await source.adoptClusterOf(source.machines[0]);
     await replaceAgent(pair);
     await source.sleep(8000);
     expect(hasUser(pair, "kept")).toBeTrue();
@@ -76,7 +78,7 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
   atSite(1, async (source) => {
     const pair = await following(source);
     const rollBack = prepareRollback(pair);
-    await source.require("a key", () => pair.workload.putKept());
+    await source.requireEventually("a key", () => pair.workload.putPermanentKey());
     await pair.endAgents();
     const addresses = [lookalikeOf(source), source.machines[0].address];
     // The standby notes both addresses while they still lead to its own history.
@@ -107,7 +109,7 @@ longTest("another history at a mistaken address does not hold the standby", () =
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     const address = lookalikeOf(pair.source);
     const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
-    await pair.source.require("the agent fails", () => warnings.length > 0);
+    await pair.source.requireEventually("the agent fails", () => warnings.length > 0);
     expect(pair.witness.notes?.hasParted).toBeFalse();
     expect(pair.witness.notes?.fault).toContain(`not at ${address}`);
   }),
@@ -116,10 +118,10 @@ longTest("another history at a mistaken address does not hold the standby", () =
 longTest("Y4: a held standby stays held when a compaction has removed the evidence", () =>
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     pair.startAgent();
-    await pair.source.require("the standby is held", () => pair.witness.notes?.hasParted === true);
+    await pair.source.requireEventually("the standby is held", () => pair.witness.notes?.hasParted === true);
     await pair.endAgents();
     await change(pair, "x=1 -x compact");
-    expect(await ask(pair, align)).toContain("keeps its data");
+    expect(await ask(pair, planCatchUp)).toContain("keeps its data");
   }),
 );
 
@@ -133,7 +135,7 @@ longTest(
       await pair.endAgents();
       await rollBack();
       await change(pair, "a=1");
-      expect(await ask(pair, align)).toContain("the source has come back empty");
+      expect(await ask(pair, planCatchUp)).toContain("the source has come back empty");
     }),
 );
 
@@ -146,7 +148,7 @@ test.each([
     const outcome = await ask(pair, async ({ parts, claim }) => {
       await claim.save({ source: { clusterId: "other" } });
       using source = await connectSource(withSource(parts, address).source, parts.clock);
-      return await align({ parts, source, claim }).catch((error) => [error.message, claim.phase.name]);
+      return await planCatchUp({ parts, source, claim }).catch((error) => [error.message, claim.phase.name]);
     });
     expect(outcome).toEqual([expect.stringContaining("--reload"), phase]);
   }),
@@ -157,8 +159,8 @@ longTest("before its first claim, an agent waits for the source until its timeou
     const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
     await Promise.all([source.create(), pair.standby.create()]);
     for (const machine of source.machines) machine.kill();
-    expect(await run(pair, (parts) => new Agent(parts).begin())).toBeFalse();
-    const patient = run(pair, (parts) => new Agent({ ...parts, patienceMs: 120_000 }).begin());
+    expect(await run(pair, (parts) => new StandbyAgent(parts).begin())).toBeFalse();
+    const patient = run(pair, (parts) => new StandbyAgent({ ...parts, patienceMs: 120_000 }).begin());
     await source.sleep(10_000);
     for (const machine of source.machines) machine.start();
     expect(await patient).toBeTrue();

@@ -3,10 +3,10 @@ import type { ScratchFile } from "../../src/backup/archive/scratch-file.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { createScratch } from "../../src/sim/backup/sim-archive.ts";
 import { Backlog } from "../../src/standby/backlog.ts";
-import type { Changes } from "../../src/standby/rpc/changes.ts";
+import type { RevisionChanges } from "../../src/standby/rpc/changes.ts";
 
 /** Two fit into a step. */
-function revisions(count: number): Changes[] {
+function revisions(count: number): RevisionChanges[] {
   return Array.from({ length: count }, (_, at) => ({
     revision: 2 ** 40 + at,
     items: [Buffer.alloc(900, at), Buffer.alloc(100, at + 1)],
@@ -21,15 +21,15 @@ async function addAll(backlog: Backlog, count: number): Promise<void> {
   for (const changes of revisions(count)) await backlog.add(changes);
 }
 
-function takeAll(backlog: Backlog): Changes[] {
-  return Array.from({ length: backlog.steps }, () => backlog.take()).flat();
+function takeAll(backlog: Backlog): RevisionChanges[] {
+  return Array.from({ length: backlog.batchCount }, () => backlog.take()).flat();
 }
 
 test("all but eight steps wait in a file, and come back in order", async () => {
   const file = await createScratch("memory");
   const backlog = backlogIn(async () => file);
   await addAll(backlog, 200);
-  expect(backlog.steps).toBe(100);
+  expect(backlog.batchCount).toBe(100);
   expect(file.size).toBeGreaterThan(92 * 2000);
   expect(takeAll(backlog)).toEqual(revisions(200));
 });
@@ -41,7 +41,7 @@ test("a short backlog needs no file, and a full disk loses no revision", async (
 });
 
 test("steps can be taken while the file is created", async () => {
-  let taken: Changes[] = [];
+  let taken: RevisionChanges[] = [];
   const backlog = backlogIn(() => {
     taken = takeAll(backlog);
     return createScratch("memory");

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { pause } from "../../src/base/clock.ts";
-import { Claim } from "../../src/standby/claim.ts";
+import { StandbyClaim } from "../../src/standby/claim.ts";
 import { after, ask } from "./histories.ts";
 
 test("an agent leaves a new claim alone, although that still has the notes of a released one", () =>
@@ -8,7 +8,7 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
     const answer = await ask(pair, async ({ parts, claim }) => {
       const { standby } = claim;
       await claim.release();
-      const former = await standby.require();
+      const former = await standby.requireState();
       const atMember = standby.atMember.bind(standby);
       // The agent looks between the claim's first two steps.
       standby.atMember = async (use) => {
@@ -18,7 +18,7 @@ test("an agent leaves a new claim alone, although that still has the notes of a 
         await pause(parts.clock, 1500);
         return result;
       };
-      using taken = await Claim.take(parts, standby, former);
+      using taken = await StandbyClaim.take(parts, standby, former);
       return taken.notes.agent.isIdle;
     });
     expect(answer).toBe(false);

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
-import type { Connected } from "../../src/standby/claim.ts";
-import { continuationOf } from "../../src/standby/continuation.ts";
+import type { FollowContext } from "../../src/standby/claim.ts";
+import { compareHistories } from "../../src/standby/continuation.ts";
 import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
 
@@ -10,23 +10,30 @@ const COMPACTED = { common: "a=1", later: "a=2 compact" };
 const HIDDEN = { common: PAGE, lost: "x=1 z=1", later: "x=2 z=1 compact" };
 
 /** Makes the standby remember a term that is so much higher. */
-function shiftTerm({ claim }: Connected, by: number): void {
+function shiftTerm({ claim }: FollowContext, by: number): void {
   const { position } = claim.notes.progress;
-  claim.note({ progress: { position: position && { ...position, term: position.term + by, index: 0 } } });
+  claim.updateNotes({
+    progress: { position: position && { ...position, term: position.term + by, index: 0 } },
+  });
 }
 
 /** Fails the reads of single keys, or those of pages. */
-function failReads({ source }: Connected, ofPages: boolean): void {
+function failReads({ source }: FollowContext, ofPages: boolean): void {
   const read = source.read.bind(source);
   source.read = (asked) =>
     "range_end" in asked === ofPages ? Promise.reject(source.failure("down")) : read(asked);
 }
 
-longTest.each<[string, History, string, ((connected: Connected) => void) | null]>([
+longTest.each<[string, History, string, ((connected: FollowContext) => void) | null]>([
   ["the same history", { common: "a=1 b=1 -a" }, "continued", null],
   ["no changes at all", { common: "" }, "continued", null],
   ["later changes", { common: puts("a", 70), later: "a69=2 -a68" }, "continued", null],
-  ["another id", { common: "a=1" }, "parted", ({ claim }) => claim.note({ source: { clusterId: "other" } })],
+  [
+    "another id",
+    { common: "a=1" },
+    "parted",
+    ({ claim }) => claim.updateNotes({ source: { clusterId: "other" } }),
+  ],
   ["fewer revisions", { common: "a=1", lost: "b=1" }, "parted", null],
   ["another last revision", { common: puts("a", 70), lost: "z=1", later: "z=2" }, "parted", null],
   ["a lost deletion", { common: `z=1 ${puts("a", 70)}`, lost: "-z", later: "y=1" }, "parted", null],
@@ -67,7 +74,7 @@ longTest.each<[string, History, string, ((connected: Connected) => void) | null]
     "a later compaction, and a shorter log",
     COMPACTED,
     "parted",
-    ({ claim }) => claim.note({ progress: { surplusEntries: 1000 } }),
+    ({ claim }) => claim.updateNotes({ progress: { surplusEntries: 1000 } }),
   ],
   ["a later compaction, and a lower term", COMPACTED, "parted", (each) => shiftTerm(each, 1)],
   ["failing reads of changes", { common: "a=1" }, "down", (each) => failReads(each, false)],
@@ -76,7 +83,7 @@ longTest.each<[string, History, string, ((connected: Connected) => void) | null]
   after(history, async (pair) => {
     const answer = await ask(pair, (connected) => {
       prepare?.(connected);
-      return continuationOf(connected.source, connected.claim);
+      return compareHistories(connected.source, connected.claim);
     });
     expect(answer).toEndWith(verdict);
   }),

@@ -3,13 +3,13 @@ import type { Field } from "../../src/base/protobuf/message-writer.ts";
 import { settingsOf } from "../../src/sim/settings.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import {
-  compact,
+  compactionRequest,
   headerOf,
-  nested,
+  nestedField,
   request,
-  type EtcdRequest,
+  type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Claim, type Connected } from "../../src/standby/claim.ts";
+import { StandbyClaim, type FollowContext } from "../../src/standby/claim.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -50,26 +50,28 @@ export function after({ common, lost, later }: History, story: (pair: SitePair) 
 }
 
 export async function change({ source }: SitePair, changes = ""): Promise<void> {
-  const send = async (sent: EtcdRequest) => {
+  const send = async (sent: SimEtcdRequest) => {
     const answer = await source.call(source.machines[0], sent);
     if (typeof answer === "string") throw new Error(answer);
     return headerOf(answer).revision;
   };
   for (const text of changes.split(" ").filter(Boolean))
-    await send(text === "compact" ? compact(await send(request("KV/Range", [1, "any"]))) : requestOf(text));
+    await send(
+      text === "compact" ? compactionRequest(await send(request("KV/Range", [1, "any"]))) : requestOf(text),
+    );
 }
 
-function requestOf(text: string): EtcdRequest {
+function requestOf(text: string): SimEtcdRequest {
   if (text.startsWith("-")) return request("KV/DeleteRange", [1, text.slice(1)]);
   const pairs = text.split(",").map((pair) => pair.split("=").map((part, at): Field => [at + 1, part]));
-  return request("KV/Txn", ...pairs.map((pair) => nested(2, nested(2, ...pair))));
+  return request("KV/Txn", ...pairs.map((pair) => nestedField(2, nestedField(2, ...pair))));
 }
 
 /** Resolves to the answer, or to the text of the error. */
-export async function ask(pair: SitePair, question: (connected: Connected) => Promise<unknown>) {
+export async function ask(pair: SitePair, question: (connected: FollowContext) => Promise<unknown>) {
   let answer: unknown;
   const refusal = await refusalOf(pair, async (parts) => {
-    using claim = await Claim.seize(parts, new StandbyClient(parts));
+    using claim = await StandbyClaim.takeWithRetries(parts, new StandbyClient(parts));
     using source = await connectSource(parts.source, parts.clock);
     answer = await question({ parts, source, claim });
   });

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { kinshipOf } from "../../src/standby/kinship.ts";
+import { checkSnapshotAncestry } from "../../src/standby/kinship.ts";
 import { SourceSnapshot } from "../../src/standby/snapshot.ts";
 import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
@@ -33,7 +33,7 @@ longTest.each<[string, boolean, History]>([
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     const answer = await ask(pair, async (connected) => {
       await using snapshot = await SourceSnapshot.download(connected);
-      return (await kinshipOf(snapshot, connected.claim)) !== "other";
+      return (await checkSnapshotAncestry(snapshot, connected.claim)) !== "other";
     });
     expect(answer).toBe(expected);
   }),
@@ -45,7 +45,7 @@ longTest.each<[string, number, History]>([
 ])("Y4: the standby's newest key is gone from a compacted source that %s: %d loads", (_, loads, history) =>
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     pair.startAgent();
-    await pair.source.require(
+    await pair.source.requireEventually(
       "a verdict",
       () => pair.witness.loads > 1 || pair.witness.notes?.hasParted === true,
     );

@@ -75,12 +75,12 @@ longTest(
     });
     const callsByAttempt = new Map<number, number | undefined>();
     await waitFor("six refused attempts", async () => {
-      const state = await client.require();
+      const state = await client.requireState();
       const { fault, cost, isIdle } = notesOf(state).agent;
       if (isIdle && /space|full/.test(fault)) callsByAttempt.set(state.agent, cost?.calls);
       return callsByAttempt.size >= 6;
     });
     expect(new Set(callsByAttempt.values()).size).toBe(1);
-    expect(notesOf(await client.require()).agent.cost?.snapshots).toBe(1);
+    expect(notesOf(await client.requireState()).agent.cost?.snapshots).toBe(1);
   },
 );

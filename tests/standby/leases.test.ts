@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
-import { grant } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Claim } from "../../src/standby/claim.ts";
-import { correctLeases, forgetInTurn } from "../../src/standby/leases.ts";
+import { leaseGrantRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import { StandbyClaim } from "../../src/standby/claim.ts";
+import { reconcileLeases, expireCachedTtls } from "../../src/standby/leases.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -11,15 +11,15 @@ import { following, run } from "./simulated-pair.ts";
 longTest("a remembered TTL does not replace that of a lease whose id was granted again", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    await source.call(source.machines[0], grant(1n, 900));
+    await source.call(source.machines[0], leaseGrantRequest(1n, 900));
     await pair.catchUp();
     await pair.endAgents();
     const remembered = new Map([[1n, 600]]);
     const hasSucceeded = await run(pair, async (parts) => {
       const standby = new StandbyClient(parts);
-      using claim = await Claim.take(parts, standby, await standby.require());
+      using claim = await StandbyClaim.take(parts, standby, await standby.requireState());
       using link = await connectSource(parts.source, parts.clock);
-      await correctLeases(link, claim, remembered);
+      await reconcileLeases(link, claim, remembered);
     });
     expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
   }),
@@ -32,7 +32,7 @@ longTest("Y6: the TTLs of 50,000 leases are asked for in turn, at most 100 in a 
   const waiting = new Set(known.keys());
   for (let fromMs = 1e12; fromMs < 1e12 + 600_000; fromMs += 60_000) {
     const kept = new Map(known);
-    forgetInTurn(kept, fromMs, fromMs + 60_000, 300_000);
+    expireCachedTtls(kept, fromMs, fromMs + 60_000, 300_000);
     expect(known.size - kept.size).toBeLessThanOrEqual(6000);
     for (const id of waiting) if (!kept.has(id)) waiting.delete(id);
   }

@@ -3,7 +3,11 @@ import { expect } from "bun:test";
 import { defaultConfig, type Config } from "../../src/base/config/config.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { SitePair } from "../../src/sim/standby/site-pair.ts";
-import { compact, request, type EtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import {
+  compactionRequest,
+  request,
+  type SimEtcdRequest,
+} from "../../src/sim/world/clients/etcd-messages.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
@@ -26,8 +30,8 @@ async function setQuota({ standby }: SitePair, quotaBytes: number, retention: Co
   }
 }
 
-function send(site: Site, change: EtcdRequest): Promise<void> {
-  return site.require(
+function send(site: Site, change: SimEtcdRequest): Promise<void> {
+  return site.requireEventually(
     change.method,
     async () => typeof (await site.call(site.machines[0], change)) !== "string",
   );
@@ -44,7 +48,10 @@ async function fullStandby(source: Site): Promise<SitePair> {
   await put(source, "ABCDEFGHIJKL");
   await pair.standby.sleep(5000);
   await put(source, "M");
-  await source.require("the advice", () => pair.witness.notes?.fault.includes("Raise its quota") === true);
+  await source.requireEventually(
+    "the advice",
+    () => pair.witness.notes?.fault.includes("Raise its quota") === true,
+  );
   return pair;
 }
 
@@ -72,10 +79,10 @@ longTest("each member of a standby accepts a compaction", () =>
     await put(source, "AAA");
     await pair.catchUp();
     for (const [at, machine] of standby.machines.entries()) {
-      expect(await standby.call(machine, compact(2 + at))).not.toBeString();
+      expect(await standby.call(machine, compactionRequest(2 + at))).not.toBeString();
       expect(witness.states.get(machine)?.store.compactedRevision).toBe(2 + at);
-      expect(await standby.call(machine, compact(2))).toContain("has been compacted");
-      expect(await standby.call(machine, compact(99))).toContain("future revision");
+      expect(await standby.call(machine, compactionRequest(2))).toContain("has been compacted");
+      expect(await standby.call(machine, compactionRequest(99))).toContain("future revision");
     }
   }),
 );
@@ -113,7 +120,7 @@ longTest("a load after a missed compaction needs no quota for the keys that it r
     await pair.catchUp();
     await pair.endAgents();
     await put(source, "AB");
-    await send(source, compact(standbyState(pair).revision + 2));
+    await send(source, compactionRequest(standbyState(pair).revision + 2));
     await pair.catchUp();
     expect([standbyState(pair).clusterInfo.alarms, pair.witness.loads]).toEqual([[], 2]);
   }),

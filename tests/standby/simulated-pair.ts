@@ -4,26 +4,29 @@ import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
-import { Agent } from "../../src/standby/agent.ts";
-import type { FollowParts } from "../../src/standby/parts.ts";
+import { StandbyAgent } from "../../src/standby/agent.ts";
+import type { FollowDependencies } from "../../src/standby/parts.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 
 export async function following(source: Site): Promise<SitePair> {
   const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
   await Promise.all([source.create(), pair.standby.create()]);
-  await source.require("a key", () => pair.workload.putKept());
+  await source.requireEventually("a key", () => pair.workload.putPermanentKey());
   await pair.catchUp();
   return pair;
 }
 
 export async function run(pair: SitePair, command: FollowCommand): Promise<boolean> {
   const process = pair.start("command", command);
-  await pair.source.require("the command ends", () => process.hasEnded);
+  await pair.source.requireEventually("the command ends", () => process.hasEnded);
   return process.hasSucceeded;
 }
 
-export async function takeOver(parts: FollowParts, tell: (line: string) => void = () => {}): Promise<void> {
+export async function takeOver(
+  parts: FollowDependencies,
+  tell: (line: string) => void = () => {},
+): Promise<void> {
   using takeover = new Takeover(parts, new StandbyClient(parts), []);
   await (await takeover.plan()).run(tell);
 }
@@ -32,7 +35,7 @@ export async function takeOver(parts: FollowParts, tell: (line: string) => void 
 export async function interruptTakeover(pair: SitePair): Promise<void> {
   let said = "";
   const process = pair.start("takeover", (parts) => takeOver(parts, (line) => (said += line)));
-  await pair.source.require("the source may be stopped", () => said.includes("Stop every member"));
+  await pair.source.requireEventually("the source may be stopped", () => said.includes("Stop every member"));
   await pair.source.sleep(500);
   process.kill();
 }
@@ -40,13 +43,13 @@ export async function interruptTakeover(pair: SitePair): Promise<void> {
 /** Starts the only agent. Resolves to its warnings, which grow. */
 export async function replaceAgent(
   pair: SitePair,
-  change: (parts: FollowParts) => FollowParts = (parts) => parts,
+  change: (parts: FollowDependencies) => FollowDependencies = (parts) => parts,
 ): Promise<string[]> {
   await pair.endAgents();
   const warnings: string[] = [];
   const warn = (text: string) => void warnings.push(text);
   pair.start("agent", async (parts) => {
-    const agent = new Agent(change({ ...parts, log: { ...parts.log, warn } }));
+    const agent = new StandbyAgent(change({ ...parts, log: { ...parts.log, warn } }));
     await agent.begin();
     await agent.run();
   });
@@ -76,7 +79,7 @@ export function prepareRollback({ source, witness }: SitePair): () => Promise<vo
       machine.drive.mount(copy);
     }
     for (const machine of source.machines) machine.start();
-    for (const machine of source.machines) await source.adopt(machine);
+    for (const machine of source.machines) await source.adoptClusterOf(machine);
   };
 }
 
@@ -87,7 +90,7 @@ export function lookalikeOf({ network, machines }: Site): string {
   return address;
 }
 
-export function withSource(parts: FollowParts, ...addresses: readonly string[]): FollowParts {
+export function withSource(parts: FollowDependencies, ...addresses: readonly string[]): FollowDependencies {
   return { ...parts, source: { ...parts.source, addresses } };
 }
 

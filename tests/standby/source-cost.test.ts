@@ -8,13 +8,13 @@ import type { SourceCost } from "../../src/net/wire/wire.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { SitePair } from "../../src/sim/standby/site-pair.ts";
 import {
-  grant,
+  leaseGrantRequest,
   nativeRequest,
   request,
-  type EtcdRequest,
+  type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Budget } from "../../src/standby/rpc/budget.ts";
-import type { FollowParts } from "../../src/standby/parts.ts";
+import { SourceBudget } from "../../src/standby/rpc/budget.ts";
+import type { FollowDependencies } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
@@ -24,11 +24,11 @@ const ALLOWANCE = { readBytesPerSecond: 1e6, maxRestMs: 3_600_000, backlogBytes:
 
 function startAgent(
   pair: SitePair,
-  change: (parts: FollowParts) => Partial<FollowParts> = () => ({}),
+  change: (parts: FollowDependencies) => Partial<FollowDependencies> = () => ({}),
 ): Promise<unknown> {
   return replaceAgent(pair, (parts) => ({
     ...parts,
-    source: { ...parts.source, budget: new Budget(parts.clock, ALLOWANCE) },
+    source: { ...parts.source, budget: new SourceBudget(parts.clock, ALLOWANCE) },
     stepBytes: 600,
     ...change(parts),
   }));
@@ -38,8 +38,11 @@ function costOf({ witness }: SitePair): SourceCost {
   return defined(witness.notes?.cost, "an agent has run");
 }
 
-function call(site: Site, what: EtcdRequest): Promise<void> {
-  return site.require(what.method, async () => typeof (await site.call(site.machines[0], what)) !== "string");
+function call(site: Site, what: SimEtcdRequest): Promise<void> {
+  return site.requireEventually(
+    what.method,
+    async () => typeof (await site.call(site.machines[0], what)) !== "string",
+  );
 }
 
 async function putMany(source: Site, count: number): Promise<void> {
@@ -65,9 +68,12 @@ longTest.each([
       const [before, { loads }] = [costOf(pair), pair.witness];
       const { revision } = standbyState(pair);
       await startAgent(pair);
-      await source.require("the agent has chosen its way", () => standbyState(pair).revision > revision);
+      await source.requireEventually(
+        "the agent has chosen its way",
+        () => standbyState(pair).revision > revision,
+      );
       for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
-      await source.require("the standby catches up", () => pair.witness.areEqual);
+      await source.requireEventually("the standby catches up", () => pair.witness.areEqual);
       expect([costOf(pair).snapshots - before.snapshots, pair.witness.loads]).toEqual([snapshots, loads]);
     }),
 );
@@ -84,7 +90,7 @@ longTest("an agent asks for no snapshot until it has disk space for one", () =>
     await source.sleep(10_000);
     expect([costOf(pair).snapshots, pair.witness.notes?.fault]).toEqual([snapshots, "no disk space"]);
     freeBytes = Infinity;
-    await source.require("the standby catches up", () => pair.witness.areEqual);
+    await source.requireEventually("the standby catches up", () => pair.witness.areEqual);
   }),
 );
 
@@ -107,7 +113,9 @@ longTest("a new agent does not ask for all TTLs again", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await Promise.all(
-      Array.from({ length: 300 }, (_, at) => source.call(source.machines[0], grant(BigInt(at + 1), 900))),
+      Array.from({ length: 300 }, (_, at) =>
+        source.call(source.machines[0], leaseGrantRequest(BigInt(at + 1), 900)),
+      ),
     );
     await pair.catchUp();
     await pair.endAgents();

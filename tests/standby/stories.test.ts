@@ -1,11 +1,11 @@
 /** Orders of faults that a random run hardly finds, in virtual time. */
 import { expect } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import { grant, nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { leaseGrantRequest, nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
-import { fenceOf, setFence } from "../../src/standby/rpc/fence.ts";
+import { fenceIdOf, setFence } from "../../src/standby/rpc/fence.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";
 import {
@@ -29,15 +29,15 @@ longTest.each([1, 2, 3, 4])(
       await source.sleep(1000);
       for (const machine of standby.machines) machine.kill();
       await run(pair, async (parts) =>
-        setFence(await connectSource(parts.source, parts.clock), fenceOf(standby.clusterId), false),
+        setFence(await connectSource(parts.source, parts.clock), fenceIdOf(standby.clusterId), false),
       );
-      await source.require("a write", () => workload.putKept());
+      await source.requireEventually("a write", () => workload.putPermanentKey());
       await source.sleep(1000);
       for (const machine of source.machines) machine.kill();
       // The standby returns just when the agent has given up an attempt.
       await source.sleep(40_000);
       const failures = warnings.length;
-      await source.require("another failure", () => warnings.length > failures);
+      await source.requireEventually("another failure", () => warnings.length > failures);
       for (const machine of standby.machines) machine.start();
       expect(await run(pair, takeOver)).toBeFalse();
       expect(warnings.join()).toContain("the fence is lifted");
@@ -51,12 +51,12 @@ longTest(
       const pair = await following(source);
       await pair.endAgents();
       await interruptTakeover(pair);
-      await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
+      await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])));
       const warnings = await replaceAgent(pair, (parts) => ({
         ...parts,
         createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
       }));
-      await source.require("the agent fails", () => warnings.length > 0);
+      await source.requireEventually("the agent fails", () => warnings.length > 0);
       for (const machine of source.machines) machine.kill();
       await source.sleep(5000);
       expect(await run(pair, takeOver)).toBeFalse();
@@ -68,7 +68,7 @@ longTest("Y5: a takeover does not open a standby after a declined plan has seen 
     const pair = await following(source);
     await pair.endAgents();
     await interruptTakeover(pair);
-    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
+    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nestedField(3, [1, 1])));
     expect(await run(pair, onlyPlan)).toBeTrue();
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
@@ -98,7 +98,7 @@ longTest("an agent says once that it has too many leases to ask for every TTL", 
       log: { debug: () => {}, info: add, warn: add, error: add },
     }));
     const ids = Array.from({ length: 101 }, (_, at) => BigInt(at + 1));
-    await Promise.all(ids.map((id) => source.call(source.machines[0], grant(id, 600))));
+    await Promise.all(ids.map((id) => source.call(source.machines[0], leaseGrantRequest(id, 600))));
     await source.sleep(10_000);
     expect(lines.filter((text) => text.includes("more than 100 leases"))).toHaveLength(1);
   }),

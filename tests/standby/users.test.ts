@@ -10,14 +10,14 @@ import type { MemberStatus } from "../../src/net/wire/wire.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { authRequest } from "../../src/sim/world/clients/auth-messages.ts";
-import { request, type EtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Link } from "../../src/standby/rpc/link.ts";
+import { request, type SimEtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
+import { ClusterLink } from "../../src/standby/rpc/link.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../src/standby/takeover/exits.ts";
 import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
 import { longTest } from "../long-test.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
-import { Claim } from "../../src/standby/claim.ts";
+import { StandbyClaim } from "../../src/standby/claim.ts";
 import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
 
 const KEY = Buffer.from("secret");
@@ -51,7 +51,7 @@ function withSource(story: (source: Site) => Promise<void>): Promise<void> {
   return atSite(1, story, undefined, 1);
 }
 
-async function send(site: Site, what: EtcdRequest): Promise<void> {
+async function send(site: Site, what: SimEtcdRequest): Promise<void> {
   const answer = await site.call(site.machines[0], what);
   if (typeof answer === "string") throw new Error(`${what.method}: ${answer}`);
 }
@@ -81,21 +81,21 @@ async function rationAgent(pair: SitePair, budget: { hasSnapshot: boolean }): Pr
 }
 
 /** A user's password is its name. null: the client has no login. */
-function clientOf({ standby }: SitePair, name: string | null): Link {
+function clientOf({ standby }: SitePair, name: string | null): ClusterLink {
   const logins = async () => (name === null ? [] : [{ name, password: name }]);
   const { dialer } = standby.authenticator;
-  return new Link({ name: "standby", addresses: [], dialer, logins }, standby.machines[0].address);
+  return new ClusterLink({ name: "standby", addresses: [], dialer, logins }, standby.machines[0].address);
 }
 
 /** Resolves to the secret, or to the error. */
-function read(client: Link): Promise<string> {
+function read(client: ClusterLink): Promise<string> {
   return client
     .call(RPCS.range, { key: KEY, serializable: true })
     .then(({ kvs }) => String(kvs[0]?.value), String);
 }
 
 /** Resolves to the messages and the error of a watch, which grow. */
-async function watch(client: Link): Promise<readonly string[]> {
+async function watch(client: ClusterLink): Promise<readonly string[]> {
   await read(client);
   const seen: string[] = [];
   const messages = client.stream(RPCS.watch, { create_request: { key: KEY, start_revision: 1 } });
@@ -106,7 +106,7 @@ async function watch(client: Link): Promise<readonly string[]> {
 }
 
 function untilRead(pair: SitePair, name: string | null): Promise<void> {
-  return pair.source.require(`${name} reads the new secret`, async () => {
+  return pair.source.requireEventually(`${name} reads the new secret`, async () => {
     using client = clientOf(pair, name);
     return (await read(client)) === "new secret";
   });
@@ -219,7 +219,7 @@ longTest("Y7: a standby with frozen users serves only root", () =>
   withSource(async (source) => {
     const pair = await followingWith(source, [...USERS, ENABLE]);
     await run(pair, async (parts) => {
-      const claim = await Claim.seize(parts, new StandbyClient(parts));
+      const claim = await StandbyClaim.takeWithRetries(parts, new StandbyClient(parts));
       await claim.release({ users: { isFrozen: true } });
     });
     await putSecret(source, "new secret");

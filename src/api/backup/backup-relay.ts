@@ -4,7 +4,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
-import { passOn } from "../pass-on.ts";
+import { callMemberAsClient } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** The timeout for relaying a call that has no deadline. */
@@ -26,7 +26,7 @@ export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
     ReadLineage: relayed("ReadLineage"),
     ForgetArchive: relayed("ForgetArchive"),
     ReportArchived: async (args, call) => {
-      const outcomes = await tellMembers(current, args, call, null);
+      const outcomes = await broadcastArchiveReport(current, args, call, null);
       const refusal = outcomes.find((outcome) => outcome.status === "rejected");
       if (refusal !== undefined && outcomes.every(({ status }) => status === "rejected"))
         throw refusal.reason;
@@ -35,7 +35,7 @@ export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
   };
 }
 
-export function tellMembers(
+export function broadcastArchiveReport(
   current: CurrentCluster,
   report: ReportArchivedArgs,
   call: CallContext,
@@ -60,5 +60,5 @@ async function relay(
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.client(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  return passOn({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
+  return callMemberAsClient({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
 }

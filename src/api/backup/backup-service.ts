@@ -1,7 +1,7 @@
 /** The service Backup at a member: what the agent of a continuous backup reads, and what it reports. */
-import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
+import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { counter, invalid } from "../../base/received.ts";
+import { checkedCounter, invalid } from "../../base/received.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
@@ -18,9 +18,9 @@ import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
-import { BEFORE_LOAD, waypointAt } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_LOAD, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { ACCEPTED_LOSS, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
 /** A member that takes longer to catch up with the leader answers with what it has, so that the agent can ask another one. */
@@ -31,11 +31,13 @@ const MAX_TEXT_LENGTH = 4096;
 
 export interface BackupContext {
   readonly node: Node;
-  readonly identity: Pick<Identity, "clusterId" | "serverId">;
+  readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   readonly members: Pick<Members, "list">;
   readonly clock: Clock;
   readonly snapshots: OpenSnapshots;
-  readonly rights: Pick<Rights, "authorOf"> & { check(...args: Parameters<Rights["check"]>): unknown };
+  readonly rights: Pick<Authorizer, "authorOf"> & {
+    check(...args: Parameters<Authorizer["check"]>): unknown;
+  };
   readonly audit: Pick<Audit, "downloads">;
   /** Returns whether the agent's rights hold only at the peer ports, so that it must find the other members there. */
   readonly usesPeerPorts?: (call: CallContext) => boolean;
@@ -78,7 +80,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     ReadBase: async (args) => {
       checkTarget(args);
       const info = snapshotInfoFromWire(args);
-      const offset = counter("offset", args.offset);
+      const offset = checkedCounter("offset", args.offset);
       if (offset > info.totalBytes)
         throw invalid(`offset is ${offset}, but the base has ${info.totalBytes} bytes`);
       return { data: await snapshots.read(info, offset, MAX_CHUNK_BYTES) };
@@ -135,8 +137,8 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
         lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
         ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_TEXT_LENGTH) }),
         ...(args.gaps !== undefined && { gaps: args.gaps.slice(0, MAX_TEXT_LENGTH) }),
-        archivedIndex: counter("archivedIndex", args.archivedIndex),
-        neededIndex: counter("neededIndex", args.neededIndex),
+        archivedIndex: checkedCounter("archivedIndex", args.archivedIndex),
+        neededIndex: checkedCounter("neededIndex", args.neededIndex),
       });
       if (!isTaken)
         throw invalid(`a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`);
@@ -157,13 +159,13 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Partial<LogReply>> {
   const { node, identity } = context;
   const { feed } = node;
-  const waitMs = Math.min(counter("waitMs", args.waitMs), MAX_WAIT_MS);
-  const from = counter("from", args.from);
+  const waitMs = Math.min(checkedCounter("waitMs", args.waitMs), MAX_WAIT_MS);
+  const from = checkedCounter("from", args.from);
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
   const timeOfDayMs = node.time.ownMs;
   const isCurrent = (!wantsEntries || feed.isNearEnd(from)) && (await catchesUp(context));
   if (wantsEntries && isCurrent) await feed.untilApplied(from, waitMs);
-  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.present };
+  const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.currentMark };
   return {
     clusterId: identity.clusterId,
     entries: entriesToWire(batch?.entries ?? []),
@@ -208,7 +210,7 @@ async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> 
   const mark = source === null ? null : node.feed.markAt(source.info.position.index);
   // The cluster may have become a standby meanwhile.
   requireLoaded(node);
-  if (source === null || mark === null || waypointAt(node.feed.waypoints, mark.index) === BEFORE_LOAD)
+  if (source === null || mark === null || sampleChecksumAt(node.feed.waypoints, mark.index) === BEFORE_LOAD)
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
   return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.waypoints };
 }

@@ -24,11 +24,11 @@ import type { StoreAccess } from "../etcd/store-access.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { answerSizeOf } from "../etcd/kv/answer-size.ts";
 import { checkLeader } from "../etcd/leader-requirement.ts";
-import { bySchema, decoderOf, schemaOf } from "./request.ts";
+import { schemaDecoder, decoderOf, schemaOf } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
 import { multiplexed, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
-import type { Guard } from "../../auth/guard.ts";
+import type { AuthGuard } from "../../auth/guard.ts";
 import { defined } from "../../base/assert.ts";
 
 /** A method with its path. */
@@ -50,7 +50,7 @@ export interface CallPipeline {
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
   /** Admits each multiplexed call, because authentication may have been enabled since its stream began. Absent: anybody may call. */
-  readonly guard?: Pick<Guard, "check"> | null;
+  readonly guard?: Pick<AuthGuard, "check"> | null;
 }
 
 /** etcd's Lock and Election services report errors with these statuses as UNKNOWN, and keep only the text. */
@@ -68,7 +68,7 @@ export function serveUnary<Request>(
   rpc: Declaration<Request>,
   handler: Handler<Request>,
 ): ServedMethod {
-  const handle = handling(pipeline, rpc, handler);
+  const handle = withRequestChecks(pipeline, rpc, handler);
   const respond = responder(rpc);
   const serve = (bytes: Buffer, call: ServerCall): void => {
     try {
@@ -97,7 +97,7 @@ function serveMultiplexed<Request>(
   rpc: Declaration<Request>,
   handler: Handler<Request>,
 ): ServeMultiplexed {
-  const decode = bySchema(rpc);
+  const decode = schemaDecoder(rpc);
   const { responseSerialize } = defined(schemaOf(rpc), `raft.proto lacks ${rpc.path}`);
   return (bytes, stream, answer) => {
     try {
@@ -119,7 +119,7 @@ export function serveStream<Request>(
   handler: (request: Request, stream: ServerStream) => Promise<void>,
 ): ServedMethod {
   const serve = async (stream: ServerStream): Promise<void> => {
-    const handle = handling(pipeline, rpc, (request) => handler(request, stream));
+    const handle = withRequestChecks(pipeline, rpc, (request) => handler(request, stream));
     for await (const bytes of stream) return handle(stream.call, bytes);
     throw new GrpcError(STATUS.internal, "no request message");
   };
@@ -137,7 +137,7 @@ export function failsInReply({ service }: Declaration): boolean {
   return service === "FrontEnd" || service === "KeyValueStore";
 }
 
-function handling<Request, Result>(
+function withRequestChecks<Request, Result>(
   { requestLimits, hasLeader, access }: CallPipeline,
   rpc: Declaration<Request>,
   handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,

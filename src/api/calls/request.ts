@@ -6,8 +6,8 @@ import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import { type FramedRpc, type ServiceName, services } from "../../net/wire/definition.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { requestIn } from "../../net/wire/etcd-codec.ts";
-import { decoded } from "../../net/requests/request-cursor.ts";
+import { requestDecoder } from "../../net/wire/etcd-codec.ts";
+import { decodeWithinLimits } from "../../net/requests/request-cursor.ts";
 
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
@@ -21,7 +21,7 @@ export function decoderOf<Request>(
   rpc: Declaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): Decoder<Request> {
-  const decode = rpc.format.decode ?? bySchema(rpc);
+  const decode = rpc.format.decode ?? schemaDecoder(rpc);
   return ({ record }, bytes) => (record.decoded ??= decode(bytes, limits)) as Request;
 }
 
@@ -40,13 +40,13 @@ export function keysOfRequest(
   }
 }
 
-export function bySchema(rpc: Declaration): (bytes: Buffer) => unknown {
+export function schemaDecoder(rpc: Declaration): (bytes: Buffer) => unknown {
   // gRPC's own service is not in proto/.
   if (rpc.service === "Health") return (bytes) => bytes;
   const schema = schemaOf(rpc);
   if (schema === undefined) {
-    const decode = requestIn(rpc.service, rpc.name);
-    return (bytes) => decoded(bytes, decode);
+    const decode = requestDecoder(rpc.service, rpc.name);
+    return (bytes) => decodeWithinLimits(bytes, decode);
   }
   return (bytes) => {
     try {

@@ -2,11 +2,11 @@
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { FramedRpc } from "../../net/wire/definition.ts";
-import { followed } from "../load/long-answers.ts";
+import { trackSending } from "../load/long-answers.ts";
 
 /** Longer responses are streamed outside the memory budget: a single one could exhaust it and never be delivered. */
 const MAX_HELD_BYTES = 64 * 1024 * 1024;
-const PIECE_BYTES = 256 * 1024;
+const CHUNK_BYTES = 256 * 1024;
 
 /** The largest message that clients can allow. */
 export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
@@ -23,13 +23,13 @@ export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void
     return call.fail(new GrpcError(STATUS.resourceExhausted, what));
   }
   call.sendLong(
-    followed(call, isWhole ? { byteLength: message.length, pieces: piecesOf(message) } : message),
+    trackSending(call, isWhole ? { byteLength: message.length, pieces: chunksOf(message) } : message),
   );
   call.end();
 }
 
-function* piecesOf(message: Buffer): Generator<Buffer> {
-  for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);
+function* chunksOf(message: Buffer): Generator<Buffer> {
+  for (let at = 0; at < message.length; at += CHUNK_BYTES) yield message.subarray(at, at + CHUNK_BYTES);
 }
 
 /** Sends a response and ends the call. Long strings and lists are not encoded until the client can receive them. */

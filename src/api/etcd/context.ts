@@ -3,7 +3,7 @@ import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
-import type { Rights } from "../../auth/rights.ts";
+import type { Authorizer } from "../../auth/rights.ts";
 import type { StreamSteps } from "../load/finished-calls.ts";
 import type { ResponseHeaders } from "./header.ts";
 import type { LeaderContext } from "./leader-requirement.ts";
@@ -17,7 +17,7 @@ export interface EtcdContext extends LeaderContext {
   readonly newSecret: () => string;
   readonly machine: StateReader;
   readonly access: StoreAccess;
-  readonly rights: Rights;
+  readonly rights: Authorizer;
   readonly audit: Audit;
   readonly headers: ResponseHeaders;
   readonly finished?: StreamSteps | undefined;
@@ -30,6 +30,6 @@ export interface EtcdContext extends LeaderContext {
 }
 
 /** Throws GrpcError at a standby, which cannot know whether its source has later writes. */
-export function requireOpen({ machine }: Pick<EtcdContext, "machine">): void {
+export function requireNotStandby({ machine }: Pick<EtcdContext, "machine">): void {
   if (machine.clusterInfo.isStandby) throw etcdError(STANDBY);
 }

@@ -6,37 +6,37 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 const MAX_WAIT_MS = 7000;
 /** The wait ends this long before the call's deadline, so that the client receives the real error. */
-const ANSWER_MS = 200;
+const DEADLINE_MARGIN_MS = 200;
 
 /** An empty chunk that pauses a streamed message, like PAUSE, while a damaged value is being repaired. */
-export const WAIT: Uint8Array = new Uint8Array(0);
+export const REPAIR_PAUSE: Uint8Array = new Uint8Array(0);
 
 /**
  * Returns WAIT if `error` is a damaged value that is being fetched, else throws. The sender polls in every turn, so
  * this wait lasts only a few seconds.
  */
 export function waitOrThrow(error: unknown): Uint8Array {
-  if (error instanceof DamagedValue && error.search === "sought") return WAIT;
-  throw explained(error);
+  if (error instanceof DamagedValue && error.search === "sought") return REPAIR_PAUSE;
+  throw damageToGrpcError(error);
 }
 
 /** Converts a DamagedValue to a gRPC error. Returns other errors unchanged. */
-export function explained(error: DamagedValue): GrpcError;
-export function explained(error: unknown): unknown;
-export function explained(error: unknown): unknown {
+export function damageToGrpcError(error: DamagedValue): GrpcError;
+export function damageToGrpcError(error: unknown): unknown;
+export function damageToGrpcError(error: unknown): unknown {
   if (!(error instanceof DamagedValue)) return error;
   return new GrpcError(error.search === "lost" ? STATUS.dataLoss : STATUS.unavailable, error.explanation);
 }
 
 /** Resolves to true when the value should be read again, and to false when the call cannot wait any longer. */
-export function untilChanged(
+export function waitForValueRepair(
   clock: Pick<Clock, "setTimer">,
   call: Partial<Pick<ServerCall, "remainingMs">> | null,
   damaged: DamagedValue,
 ): Promise<boolean> {
-  if (damaged.isGone || !damaged.mayArrive) return Promise.resolve(true);
+  if (damaged.isResolved || !damaged.mayBeRepaired) return Promise.resolve(true);
   return new Promise((resolve) => {
-    const waitMs = Math.max(0, Math.min(MAX_WAIT_MS, (call?.remainingMs ?? Infinity) - ANSWER_MS));
+    const waitMs = Math.max(0, Math.min(MAX_WAIT_MS, (call?.remainingMs ?? Infinity) - DEADLINE_MARGIN_MS));
     const timer = clock.setTimer(waitMs, () => {
       cancel();
       resolve(false);

@@ -8,7 +8,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { RoutedCall } from "../../engine/kv/commands/command.ts";
 import { expectedError } from "../../base/errors.ts";
 
-export interface GivenIds {
+export interface SuppliedRetryIds {
   readonly routed: RoutedCall | null;
   /** The only user who may use these ids, or "" for any user. */
   readonly user: ByteString;
@@ -16,25 +16,27 @@ export interface GivenIds {
   readonly sinceRevision: number | null;
 }
 
-const NO_IDS: GivenIds = { routed: null, user: "", sinceRevision: null };
+const NO_IDS: SuppliedRetryIds = { routed: null, user: "", sinceRevision: null };
 
 /** Caches the last session id. A client's calls tend to arrive together, so this avoids most hashing. */
 let lastSession = { name: "", routerId: 0, user: "" };
 
 /** Returns the retry ids in a call's metadata. Throws GrpcError if they are malformed. */
-export function givenIdsOf(call: { header(name: string): string | null }): GivenIds {
-  const ofClient = call.header(CLIENT_CALL);
-  const ofFrontend = call.header(ROUTED_CALL);
+export function suppliedRetryIdsOf(call: { header(name: string): string | null }): SuppliedRetryIds {
+  const clientHeader = call.header(CLIENT_CALL);
+  const frontendHeader = call.header(ROUTED_CALL);
   try {
-    if (ofClient !== null) return clientIds(ofClient);
-    return ofFrontend === null ? NO_IDS : { routed: parseCallIds(ofFrontend), user: "", sinceRevision: null };
+    if (clientHeader !== null) return clientIds(clientHeader);
+    return frontendHeader === null
+      ? NO_IDS
+      : { routed: parseCallIds(frontendHeader), user: "", sinceRevision: null };
   } catch (error) {
     throw new GrpcError(STATUS.invalidArgument, expectedError(error).message);
   }
 }
 
 /** Derives the session from the metadata alone, so that a member that has not yet applied AuthEnable gets the same one. */
-function clientIds(text: string): GivenIds {
+function clientIds(text: string): SuppliedRetryIds {
   const { secret, user, call, pending, sinceRevision } = parseClientCall(text);
   const name = secret + user;
   if (lastSession.name !== name) {

@@ -11,7 +11,7 @@ import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.
 export const ETCD_VERSION = "3.7.0";
 
 /** Returns the revision in the header of a response. */
-export function revisionOf(response: Buffer): Revision {
+export function encodedResponseRevision(response: Buffer): Revision {
   const cursor = new MessageCursor(response);
   if (cursor.nextTag() !== bytesTag(HEADER)) return 0;
   const header = cursor.message();

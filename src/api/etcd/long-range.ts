@@ -4,7 +4,7 @@ import type { ClientPin } from "../../engine/watch/client-pin.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import { explained, untilChanged } from "./damaged-value.ts";
+import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 
 /** The minimum memory that a multi-step read reserves. It limits a connection to four such reads, and the rest wait. */
 const LONG_WORK_BYTES = 1024 * 1024;
@@ -29,14 +29,14 @@ export async function inTurns<R>(
     const step = queue.hasTime ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
     if (step.value instanceof DamagedValue) {
-      await repaired(queue, call, steps, step.value);
+      await waitForRepair(queue, call, steps, step.value);
       continue;
     }
     if (step.value === undefined) call.record.steps += 1;
     const keeps = step.value ?? Math.max(1, kept);
     call.hold((keeps - kept) * REFERENCE_BYTES);
     kept = keeps;
-    if (kept > 0) await call.memory.roomForAnswer(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
+    if (kept > 0) await call.memory.waitForResponseMemory(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
   }
 }
 
@@ -53,7 +53,7 @@ export async function inSteps<R>(
   const next = (): IteratorResult<unknown, R> => nextStep(call, steps, pin);
   let step = next();
   while (step.done !== true) {
-    if (step.value instanceof DamagedValue) await repaired(queue, call, steps, step.value);
+    if (step.value instanceof DamagedValue) await waitForRepair(queue, call, steps, step.value);
     step = await queue.run(next, call?.connection);
   }
   return step.value;
@@ -62,13 +62,13 @@ export async function inSteps<R>(
 type Deadline = Partial<Pick<ServerCall, "remainingMs">>;
 
 /** Waits until a damaged value can be read again. At the call's deadline, throws the error into the generator. */
-async function repaired(
+async function waitForRepair(
   { clock }: TurnQueue,
   call: Deadline | null,
   steps: Generator<unknown, unknown, void>,
   damaged: DamagedValue,
 ): Promise<void> {
-  if (!(await untilChanged(clock, call, damaged))) steps.throw(explained(damaged));
+  if (!(await waitForValueRepair(clock, call, damaged))) steps.throw(damageToGrpcError(damaged));
 }
 
 function nextStep<T, R>(
@@ -81,7 +81,7 @@ function nextStep<T, R>(
   try {
     return pin?.isHeld === false ? steps.throw(TOO_SLOW) : steps.next();
   } catch (error) {
-    throw explained(error);
+    throw damageToGrpcError(error);
   }
 }
 
@@ -91,7 +91,7 @@ const TOO_SLOW = new GrpcError(
 );
 
 /** Wraps a streamed message so that it fails if a chunk is requested after the pin has expired. */
-export function underPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
+export function guardedByPin({ byteLength, pieces }: LongMessage, pin: ClientPin): LongMessage {
   function* checked(): Generator<Uint8Array> {
     if (!pin.isHeld) throw TOO_SLOW;
     for (const piece of pieces) {

@@ -4,7 +4,7 @@
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { patiently, type DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { retryAfterRepair, type DamagedValue } from "../../engine/kv/damaged-values.ts";
 import {
   encodeResult,
   listsOf,
@@ -28,14 +28,14 @@ import {
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
-import { WAIT, waitOrThrow } from "./damaged-value.ts";
+import { REPAIR_PAUSE, waitOrThrow } from "./damaged-value.ts";
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
-export const PIECE_KEYS = 1024;
-const PIECE_BYTES = 256 * 1024;
+export const KEYS_PER_CHUNK = 1024;
+const CHUNK_BYTES = 256 * 1024;
 
 /** A chunk of at least this size is sent without being merged with others, which saves a copy. */
-const LARGE_PIECE_BYTES = 8192;
+const LARGE_CHUNK_BYTES = 8192;
 
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const SMALL_BYTES = 8192;
@@ -56,19 +56,20 @@ export function* responseInSteps(
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // A response without key-value pairs is about as small as its request, so encode it at once.
   if (count === 0) return encoded();
-  if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
+  if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES)
+    return yield* retryAfterRepair(encoded);
   const lists = listsOf(result);
   for (const list of lists) yield* list.find();
   const body = yield* measure(result, pace);
   // Fail on known corruption before sending anything, because some clients ignore a status that arrives mid-message.
-  for (const list of lists) yield* patiently(() => list.checkKnown());
-  const { byteLength, pieces } = joined([whole(header), body]);
-  if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: gathered(pieces) };
+  for (const list of lists) yield* retryAfterRepair(() => list.throwIfDamaged());
+  const { byteLength, pieces } = concatMessages([singleChunkMessage(header), body]);
+  if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: coalesceChunks(pieces) };
   const parts: Uint8Array[] = [];
-  for (const piece of pieces) {
-    if (piece === WAIT) return yield* patiently(encoded);
-    if (piece === PAUSE) yield count;
-    else parts.push(piece);
+  for (const chunk of pieces) {
+    if (chunk === REPAIR_PAUSE) return yield* retryAfterRepair(encoded);
+    if (chunk === PAUSE) yield count;
+    else parts.push(chunk);
   }
   return Buffer.concat(parts);
 }
@@ -80,31 +81,37 @@ export function versionCount(result: OperationResult): number {
 
 /** Returns a message that has `message` as its only field. */
 export function asField(field: number, message: LongMessage): LongMessage {
-  return { ...message, ...joined([whole(startOfField(field, message.byteLength)), message]) };
+  return {
+    ...message,
+    ...concatMessages([singleChunkMessage(startOfField(field, message.byteLength)), message]),
+  };
 }
 
-export function whole(bytes: Buffer): LongMessage {
+export function singleChunkMessage(bytes: Buffer): LongMessage {
   return { byteLength: bytes.length, pieces: [bytes] };
 }
 
 function* measure(result: OperationResult, pace: Pace): Generator<number, LongMessage, void> {
   if (result.kind === "range") {
     const rest = encodeResult({ ...result, versions: result.versions.slice(0, 0) });
-    return joined([yield* measureList(RANGE_RESPONSE.kvs, result.versions, pace), whole(rest)]);
+    return concatMessages([
+      yield* measureList(RANGE_RESPONSE.kvs, result.versions, pace),
+      singleChunkMessage(rest),
+    ]);
   }
   if (result.kind !== "transaction") {
     const rest = encodeResult({ ...result, former: result.former.slice(0, 0) });
     const field = result.kind === "put" ? PUT_RESPONSE.prev_kv : DELETE_RANGE_RESPONSE.prev_kvs;
-    return joined([whole(rest), yield* measureList(field, result.former, pace)]);
+    return concatMessages([singleChunkMessage(rest), yield* measureList(field, result.former, pace)]);
   }
-  const parts = [whole(encodeResult({ ...result, results: [] }))];
+  const parts = [singleChunkMessage(encodeResult({ ...result, results: [] }))];
   const { results } = result;
   for (let at = 0; at < results.length; at++) {
     const { end, byteLength } = shortResults(results, at);
     if (end > at) {
       const write: WriteItem = (out, position) =>
         writeResponseOp(out, results[position] as OperationResult, false);
-      parts.push({ byteLength, pieces: piecesOf([{ start: at, end, bytes: byteLength }], write, pace) });
+      parts.push({ byteLength, pieces: encodeChunks([{ start: at, end, bytes: byteLength }], write, pace) });
       at = end - 1;
       continue;
     }
@@ -112,10 +119,13 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
     const header = encodeMessage([
       [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
-    const response = joined([asField(HEADER, whole(header)), yield* measure(each, pace)]);
+    const response = concatMessages([
+      asField(HEADER, singleChunkMessage(header)),
+      yield* measure(each, pace),
+    ]);
     parts.push(asField(TXN_RESPONSE.responses, asField(OPERATION[each.kind], response)));
   }
-  return joined(parts);
+  return concatMessages(parts);
 }
 
 /** Finds the run of small results from `start` that fit in one chunk. A chunk per result would be ten times slower. */
@@ -124,10 +134,10 @@ function shortResults(
   start: number,
 ): { readonly end: number; readonly byteLength: number } {
   let [end, byteLength] = [start, 0];
-  for (const limit = Math.min(results.length, start + PIECE_KEYS); end < limit; end++) {
+  for (const limit = Math.min(results.length, start + KEYS_PER_CHUNK); end < limit; end++) {
     const result = results[end] as OperationResult;
     const bytes = versionCount(result) > FEW_KEYS ? Infinity : responseOpBytes(result, SMALL_BYTES);
-    if (bytes > SMALL_BYTES || byteLength > PIECE_BYTES) break;
+    if (bytes > SMALL_BYTES || byteLength > CHUNK_BYTES) break;
     byteLength += bytes;
   }
   return { end, byteLength };
@@ -138,34 +148,34 @@ function* measureList(
   versions: VersionList,
   pace: Pace,
 ): Generator<number, LongMessage, void> {
-  const pieces: PieceOfList[] = [];
+  const pieces: ListChunk[] = [];
   let byteLength = 0;
   while ((pieces.at(-1)?.end ?? 0) < versions.length) {
     const start = pieces.at(-1)?.end ?? 0;
-    const piece = pieceFrom(versions, start);
-    pieces.push(piece);
-    byteLength += piece.bytes;
-    if (piece.end % STEP_KEYS < piece.end - start && piece.end < versions.length) yield versions.length;
+    const chunk = chunkFrom(versions, start);
+    pieces.push(chunk);
+    byteLength += chunk.bytes;
+    if (chunk.end % STEP_KEYS < chunk.end - start && chunk.end < versions.length) yield versions.length;
   }
   const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.shown);
-  return { byteLength, pieces: piecesOf(pieces, write, versions.shown === "all" ? pace : null) };
+  return { byteLength, pieces: encodeChunks(pieces, write, versions.shown === "all" ? pace : null) };
 }
 
 /** Writes a version of a list, or a result of a transaction. */
 type WriteItem = (out: MessageWriter, position: number) => void;
 
 /** The items from `start` on, up to `end`, which is not included. */
-interface PieceOfList {
+interface ListChunk {
   readonly start: number;
   readonly end: number;
   readonly bytes: number;
 }
 
-function pieceFrom(versions: VersionList, start: number): PieceOfList {
-  const limit = Math.min(versions.length, start + PIECE_KEYS);
+function chunkFrom(versions: VersionList, start: number): ListChunk {
+  const limit = Math.min(versions.length, start + KEYS_PER_CHUNK);
   let end = start;
   let bytes = 0;
-  while (end < limit && bytes < PIECE_BYTES) bytes += versionBytes(versions.view(end++), versions.shown);
+  while (end < limit && bytes < CHUNK_BYTES) bytes += versionBytes(versions.view(end++), versions.shown);
   return { start, end, bytes };
 }
 
@@ -173,14 +183,14 @@ function pieceFrom(versions: VersionList, start: number): PieceOfList {
  * Encodes a list in chunks. A large chunk's buffer is reused when the next chunk is requested, because allocating would
  * take a tenth of a busy server's time. `pace` is null if no values are read.
  */
-function* piecesOf(
-  pieces: readonly PieceOfList[],
+function* encodeChunks(
+  pieces: readonly ListChunk[],
   write: WriteItem,
   pace: Pace | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
   for (const { start, end, bytes } of pieces) {
-    const isReused = bytes >= LARGE_PIECE_BYTES;
+    const isReused = bytes >= LARGE_CHUNK_BYTES;
     const buffer = isReused ? borrowBuffer(bytes) : Buffer.allocUnsafe(bytes);
     out.moveTo(buffer, bytes);
     for (let left = end; left > start;) {
@@ -199,7 +209,7 @@ function* piecesOf(
   }
 }
 
-function joined(parts: readonly LongMessage[]): LongMessage {
+function concatMessages(parts: readonly LongMessage[]): LongMessage {
   function* pieces(): Generator<Uint8Array> {
     for (const part of parts) yield* part.pieces;
   }
@@ -207,24 +217,24 @@ function joined(parts: readonly LongMessage[]): LongMessage {
 }
 
 /** Merges small chunks, so that each does not become its own HTTP/2 frame. */
-function* gathered(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
+function* coalesceChunks(pieces: Iterable<Uint8Array>): Generator<Uint8Array> {
   const small: Uint8Array[] = [];
   let bytes = 0;
-  for (const piece of pieces) {
-    if (piece === PAUSE || piece === WAIT) {
-      yield piece;
+  for (const chunk of pieces) {
+    if (chunk === PAUSE || chunk === REPAIR_PAUSE) {
+      yield chunk;
       continue;
     }
-    const isLarge = piece.length >= LARGE_PIECE_BYTES;
+    const isLarge = chunk.length >= LARGE_CHUNK_BYTES;
     if (!isLarge) {
-      small.push(piece);
-      bytes += piece.length;
+      small.push(chunk);
+      bytes += chunk.length;
     }
-    if (bytes > 0 && (isLarge || bytes >= PIECE_BYTES)) {
+    if (bytes > 0 && (isLarge || bytes >= CHUNK_BYTES)) {
       yield Buffer.concat(small.splice(0));
       bytes = 0;
     }
-    if (isLarge) yield piece;
+    if (isLarge) yield chunk;
   }
   if (bytes > 0) yield Buffer.concat(small);
 }

@@ -16,7 +16,7 @@ import { sizesMethod } from "../native/sizes-service.ts";
 import type { StreamSteps } from "../load/finished-calls.ts";
 import type { Members } from "../members.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Rights } from "../../auth/rights.ts";
+import type { Authorizer } from "../../auth/rights.ts";
 import { alarmMethod } from "./cluster/alarm-service.ts";
 import { authService } from "./auth/auth-service.ts";
 import { clusterChanges } from "./cluster/cluster-changes.ts";
@@ -65,7 +65,7 @@ export interface EtcdServicesOptions {
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
   readonly authenticator: Authenticator;
-  readonly rights: Rights;
+  readonly rights: Authorizer;
   readonly audit: Audit;
   readonly tokens: Tokens;
   readonly passwords: Passwords;
@@ -99,7 +99,7 @@ export class EtcdServices {
     const hashes = new CompactionHashes(machine, queue);
     // Compute no hashes during log replay after a restart, which can repeat many compactions.
     machine.onCompacting = (revision, isOfClient) =>
-      hashes.compacting(revision, isOfClient && node.hasResumed);
+      hashes.beforeCompaction(revision, isOfClient && node.hasResumed);
     node.observe({ halted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };

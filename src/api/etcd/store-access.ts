@@ -3,10 +3,10 @@
  * that received the call builds the response.
  */
 import { unreachable } from "../../base/assert.ts";
-import type { Caller as Origin, RequiredPermissions, Rights } from "../../auth/rights.ts";
-import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
+import type { CallSource as Origin, RequiredPermissions, Authorizer } from "../../auth/rights.ts";
+import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
@@ -21,9 +21,9 @@ import {
   NOT_PROPOSED,
   REFUSALS,
 } from "../../net/wire/etcd-errors.ts";
-import type { Answerer, Urgency } from "../../routing/forward-handler.ts";
+import type { LeaderRequestHandler, UrgentRequestHooks } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
-import type { Asker } from "../../routing/leader-request-routing.ts";
+import type { LeaderRequestCaller } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
@@ -33,15 +33,15 @@ import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
-import type { Answer } from "../../engine/kv/retries/remembered-calls.ts";
+import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import { givenIdsOf } from "./given-ids.ts";
+import { suppliedRetryIdsOf } from "./given-ids.ts";
 
 const MAX_WAIT_MS = 7000;
 
 /** The parts of a client's call that StoreAccess uses. */
-export interface Caller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
+export interface StoreCaller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
   /** The author to record when the server writes on a client's behalf. */
   readonly author?: string;
 }
@@ -52,7 +52,7 @@ export class StoreAccess {
   readonly #routing: Routing;
   readonly #clock: Clock;
   readonly #headers: ResponseHeaders;
-  readonly #rights: Rights;
+  readonly #rights: Authorizer;
   readonly #capacity: Capacity | null;
 
   constructor(
@@ -61,7 +61,7 @@ export class StoreAccess {
     routing: Routing,
     headers: ResponseHeaders,
     clock: Clock,
-    rights: Rights,
+    rights: Authorizer,
     capacity: Capacity | null = null,
   ) {
     this.#capacity = capacity;
@@ -77,18 +77,18 @@ export class StoreAccess {
    * Resolves when this server has applied everything that was acknowledged before. Rejects with GrpcError, also if the caller lacks a
    * right.
    */
-  ready(call: Caller, needs: RequiredPermissions): Promise<void> {
+  ready(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
     return this.whenReady(call, needs, () => {});
   }
 
   /** As `whenReady`, with the rights that the keys of a request need. */
-  authorize<R>(call: Caller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
+  authorize<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
     return this.whenReady(call, this.#rights.needsOfKeys(keys), handle);
   }
 
   /** Waits like `ready`, then resolves to the result of `read`. Uses `then` because `await` would allocate more promises. */
   whenReady<R>(
-    call: Caller,
+    call: StoreCaller,
     needs: RequiredPermissions,
     read: () => R | Promise<R>,
     deadlineMs = this.#deadlineOf(call),
@@ -111,7 +111,7 @@ export class StoreAccess {
   }
 
   /** Resolves when the applied state may be read, however old it is. Rejects if the caller lacks a right. */
-  async local(call: Caller, needs: RequiredPermissions): Promise<void> {
+  async local(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
     call.record.waitEndedMs = this.#clock.nowMs();
@@ -120,7 +120,7 @@ export class StoreAccess {
   }
 
   /** Resolves when this member has caught up with any state that it served before its restart. Rejects with GrpcError. */
-  resumed(call: Caller): Promise<void> {
+  resumed(call: StoreCaller): Promise<void> {
     return untilResumed(this.#node, this.#clock, call);
   }
 
@@ -130,15 +130,15 @@ export class StoreAccess {
    */
   atLeader(
     path: string,
-    answerer: Answerer,
+    answerer: LeaderRequestHandler,
     {
       isChange = false,
       urgency = null,
-    }: { readonly isChange?: boolean; readonly urgency?: Urgency | null } = {},
-  ): (call: Caller, request: Buffer, needs: RequiredPermissions) => Promise<Buffer> {
+    }: { readonly isChange?: boolean; readonly urgency?: UrgentRequestHooks | null } = {},
+  ): (call: StoreCaller, request: Buffer, needs: RequiredPermissions) => Promise<Buffer> {
     this.#routing.forwardHandler.serve(path, answerer, urgency);
     return async (call, request, needs) => {
-      const asker: Asker = {
+      const asker: LeaderRequestCaller = {
         deadlineMs: this.#deadlineOf(call),
         isChange,
         isAllowed: () => this.#rights.allows(call, needs),
@@ -168,7 +168,7 @@ export class StoreAccess {
   }
 
   /** Resolves to the response when this member has applied the command. Rejects with GrpcError, also if the caller lacks a right. */
-  async write(call: Caller, content: CommandContent): Promise<Buffer> {
+  async write(call: StoreCaller, content: CommandContent): Promise<Buffer> {
     return this.apply(call, content, ({ revision, response }, long) =>
       this.#headers.response(revision, (out) =>
         long === undefined ? out.byteString(response) : writeResult(out, long),
@@ -181,14 +181,14 @@ export class StoreAccess {
    * throw GrpcError.
    */
   apply<R>(
-    call: Caller,
+    call: StoreCaller,
     content: CommandContent,
-    respond: (answer: Answer, long: OperationResult | undefined) => R | Promise<R>,
+    respond: (answer: CachedResponse, long: OperationResult | undefined) => R | Promise<R>,
   ): Promise<R> {
-    const { routed, user, sinceRevision } = givenIdsOf(call);
+    const { routed, user, sinceRevision } = suppliedRetryIdsOf(call);
     const command: Command =
-      content instanceof ViewedPut
-        ? new ViewedPut(content.key, content.valueBytes, null, routed)
+      content instanceof ZeroCopyPut
+        ? new ZeroCopyPut(content.key, content.valueBytes, null, routed)
         : ({ ...content, request: null, routed } as Command);
     const use: UseOutcome<R> = (outcome) => {
       if (outcome.kind !== "done") throw errorOf(outcome);
@@ -198,17 +198,17 @@ export class StoreAccess {
     const write = { call, command, needs: this.#rights.needsOf(command), needsLeadership: false, user, use };
     return routed === null || sinceRevision === null
       ? this.#route(write)
-      : this.#repeat(write, routed, sinceRevision);
+      : this.#routeRetry(write, routed, sinceRevision);
   }
 
   /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. See Writer. */
-  route(call: Caller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
+  route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
     const needs = this.#rights.needsOf(command);
     return this.#route({ call, command, needs, needsLeadership, user: "", use: (outcome) => outcome });
   }
 
   /** Routes a client's retry, unless its deduplication record may have been evicted: the write could then apply twice. */
-  #repeat<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
+  #routeRetry<R>(write: ClientWrite<R>, routed: RoutedCall, sinceRevision: number): Promise<R> {
     return this.whenReady(write.call, write.needs, () => {
       if (this.#machine.mayHaveForgotten(routed, sinceRevision)) throw ANSWER_LOST;
       return this.#route(write);
@@ -219,7 +219,7 @@ export class StoreAccess {
     const capacity = this.#capacity;
     return capacity === null || capacity.shortageFor(write.command) === null
       ? this.#write(write)
-      : this.#writeIfRoom(write, capacity);
+      : this.#writeIfSpace(write, capacity);
   }
 
   #write<R>(write: ClientWrite<R>): Promise<R> {
@@ -227,7 +227,7 @@ export class StoreAccess {
     const { command } = write;
     const declaration = declarationOf(command);
     return declaration.version(command) > FIRST_VERSION ||
-      (this.#rights.isEnabled && declaration.namesLease(command))
+      (this.#rights.isEnabled && declaration.readsLeaseKeys(command))
       ? this.#attemptWhenReady(write, deadlineMs)
       : this.#attempt(write, deadlineMs);
   }
@@ -250,7 +250,7 @@ export class StoreAccess {
       });
   }
 
-  async #writeIfRoom<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
+  async #writeIfSpace<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
     // Catch up and authorise first: the space check needs current keys and compactions, and its error reveals whether a
     // key exists.
     await this.ready(write.call, write.needs);
@@ -261,14 +261,14 @@ export class StoreAccess {
   }
 
   /** Resolves when `saving` does. Rejects with GrpcError if the disk takes longer than a call may wait. */
-  async saved(saving: Promise<void>): Promise<void> {
+  async waitForSave(saving: Promise<void>): Promise<void> {
     const late = Promise.withResolvers<never>();
     const timer = this.#clock.setTimer(MAX_WAIT_MS, () => late.reject(etcdError("request timed out")));
     await Promise.race([saving, late.promise]).finally(() => timer.cancel());
   }
 
   /** Returns the call's deadline, and records that the call has begun to wait for consensus. */
-  #deadlineOf(call: Caller): number {
+  #deadlineOf(call: StoreCaller): number {
     const nowMs = this.#clock.nowMs();
     call.record.waitBeganMs ||= nowMs;
     call.record.waitEndedMs = 0;
@@ -281,7 +281,7 @@ export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 
 interface ClientWrite<R> {
-  readonly call: Caller;
+  readonly call: StoreCaller;
   readonly command: Command;
   readonly needs: RequiredPermissions;
   readonly needsLeadership: boolean;
@@ -293,14 +293,14 @@ interface ClientWrite<R> {
 /** One attempt at a write, bound to the user that the caller is authenticated as when it starts. */
 class Attempt<R> implements Writer {
   readonly author: string;
-  readonly caller: Caller;
+  readonly caller: StoreCaller;
   readonly deadlineMs: number;
   readonly needsLeadership: boolean;
   readonly #write: ClientWrite<R>;
-  readonly #rights: Rights;
+  readonly #rights: Authorizer;
   readonly #user: string;
 
-  constructor(write: ClientWrite<R>, deadlineMs: number, rights: Rights) {
+  constructor(write: ClientWrite<R>, deadlineMs: number, rights: Authorizer) {
     const { call } = write;
     this.#write = write;
     this.#rights = rights;
@@ -317,12 +317,12 @@ class Attempt<R> implements Writer {
     return (
       ownsIds(this.#write, this.#user, rights) &&
       rights.allows(call, needs) &&
-      (command.kind === "auth" || rights.isStill(call, this.#user))
+      (command.kind === "auth" || rights.isSameUser(call, this.#user))
     );
   }
 }
 
-function ownsIds<R>(write: ClientWrite<R>, user: ByteString, rights: Rights): boolean {
+function ownsIds<R>(write: ClientWrite<R>, user: ByteString, rights: Authorizer): boolean {
   return write.user === "" || write.user === user || !rights.isEnabled;
 }
 
@@ -350,7 +350,7 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
   }
 }
 
-function answerOf(result: CommandResult): Answer {
+function answerOf(result: ApplyResult): CachedResponse {
   switch (result.kind) {
     case "applied":
     case "repeated":

@@ -13,13 +13,13 @@ const WINDOW_BYTES = 256 * 1024;
 /** An unused gRPC client is closed after this time, so that an idle HTTP connection does not hold its buffers for minutes. */
 const IDLE_MS = 1000;
 
-interface Spare {
+interface IdleClient {
   readonly client: GrpcClient;
   /** Removes the client from the pool without closing it, and cancels its idle timer. */
   readonly forget: () => void;
 }
 
-const spares = new WeakMap<ByteStream, Spare>();
+const idleClients = new WeakMap<ByteStream, IdleClient>();
 
 export interface TakenClient {
   readonly client: GrpcClient;
@@ -33,24 +33,24 @@ export function takeClient(
   serve: (connection: ByteStream) => void,
   clock: TurnClock,
 ): TakenClient {
-  const spare = spares.get(origin);
+  const spare = idleClients.get(origin);
   const client = spare?.client ?? newClient(origin, serve);
   spare?.forget();
   let isReleased = false;
   const release = (isReusable: boolean): void => {
     if (isReleased) return;
     isReleased = true;
-    if (isReusable && !origin.destroyed && !spares.has(origin)) keep(origin, client, clock);
+    if (isReusable && !origin.destroyed && !idleClients.has(origin)) returnToPool(origin, client, clock);
     else client.close();
   };
   return { client, release };
 }
 
-function keep(origin: ByteStream, client: GrpcClient, clock: TurnClock): void {
+function returnToPool(origin: ByteStream, client: GrpcClient, clock: TurnClock): void {
   const forget = (): void => {
     timer.cancel();
     origin.off("close", drop);
-    spares.delete(origin);
+    idleClients.delete(origin);
   };
   const drop = (): void => {
     forget();
@@ -58,7 +58,7 @@ function keep(origin: ByteStream, client: GrpcClient, clock: TurnClock): void {
   };
   const timer = clock.setTimer(IDLE_MS, drop);
   origin.on("close", drop);
-  spares.set(origin, { client, forget });
+  idleClients.set(origin, { client, forget });
 }
 
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {

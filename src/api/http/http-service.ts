@@ -11,11 +11,11 @@ import {
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { processConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
-import { ownTurn } from "../../net/grpc/server/turn-queue.ts";
+import { waitForOwnTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { failure, jsonGateway } from "./json-gateway.ts";
 import { corsHeaders, isMisdirected, NO_SITES, otherSiteRefusal, type Sites } from "./other-sites.ts";
-import { plainText, probeMetrics, probes, type Answer, type HealthSource } from "./probes.ts";
+import { plainText, probeMetrics, probes, type ProbeHandler, type HealthSource } from "./probes.ts";
 
 /** Returns the web page at a path, or null if there is none. */
 export type Pages = (path: string) => Promise<Response | null>;
@@ -65,7 +65,7 @@ function limitMetrics(): readonly Metric[] {
 function router(options: HttpServiceOptions): HttpHandler {
   const { version, metrics, serve, pages, servesJson = true } = options;
   const versions = { version, etcdserver: ETCD_VERSION, etcdcluster: ETCD_VERSION, storage: ETCD_VERSION };
-  const answers = new Map<string, Answer>([
+  const answers = new Map<string, ProbeHandler>([
     ...probes(options),
     [
       "/metrics",
@@ -81,7 +81,7 @@ function router(options: HttpServiceOptions): HttpHandler {
     const isRead = method === "GET" || method === "HEAD";
     const answer = answers.get(path);
     // Give each costly request its own turn. A thousand /metrics requests in one turn would block a leader for 3 s.
-    if (answer === undefined || path === "/metrics") await ownTurn();
+    if (answer === undefined || path === "/metrics") await waitForOwnTurn();
     if (request.exchange.destroyed) return new Response(null, { status: 499 });
     if (answer === undefined)
       return (isRead ? await pages?.(path) : null) ?? plainText("404 page not found\n", 404);

@@ -11,7 +11,11 @@ import type protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
-import { MemorySemaphore, Share, type Claim } from "../../net/grpc/http2/memory-semaphore.ts";
+import {
+  MemorySemaphore,
+  ClientShare,
+  type MemoryReservation,
+} from "../../net/grpc/http2/memory-semaphore.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, isDataLoss, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
@@ -24,7 +28,7 @@ import { JsonResponses } from "./json-response.ts";
 import { takeClient } from "./gateway-clients.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
-const NAMES: ReadonlyMap<string, string> = new Map(
+const METHOD_BY_PATH: ReadonlyMap<string, string> = new Map(
   [...METHODS].flatMap(([path, { json = [] }]) =>
     json.map((each) => [`/v3/${each}`, path.slice(1)] as const),
   ),
@@ -64,12 +68,12 @@ const queue = new TurnQueue();
 
 /** The memory reserved while the start of a possibly large response waits to be encoded. It allows 64 such calls at a time. */
 const EXPECTED_BYTES = 1024 * 1024;
-const answers = new MemorySemaphore({
+const responseMemory = new MemorySemaphore({
   totalBytes: 64 * EXPECTED_BYTES,
   shareBytes: 32 * EXPECTED_BYTES,
-  patienceMs: 1000,
+  holdTimeoutMs: 1000,
 });
-const shares = new WeakMap<ByteStream, Share>();
+const shares = new WeakMap<ByteStream, ClientShare>();
 
 /** Cached protobuf method definitions, keyed by "package.Service/Method". */
 const definitions = new Map<string, protobuf.Method>();
@@ -82,13 +86,13 @@ const NO_WEBSOCKETS = new GrpcError(
 /** `serve` serves a new connection with gRPC. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
-    const method = NAMES.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
+    const method = METHOD_BY_PATH.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
     if (method === undefined) return failure(new GrpcError(STATUS.notFound, "Not Found"));
     if (request.header("upgrade")?.toLowerCase() === "websocket") return failure(NO_WEBSOCKETS);
     if (request.method !== "POST") return failure(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
-    let claim: Claim | null = null;
+    let claim: MemoryReservation | null = null;
     try {
-      if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await roomFor(request);
+      if (METHODS.get(`/${method}`)?.largeAnswer === true) claim = await reserveResponseMemory(request);
       return await call(request, method, serve, () => claim?.release());
     } catch (error) {
       if (error instanceof GrpcError) return failure(error);
@@ -100,8 +104,8 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
 }
 
 /** Resolves when memory for the request's response has been reserved. */
-async function roomFor({ connection }: HttpRequest): Promise<Claim> {
-  const share = shares.get(connection) ?? new Share(answers);
+async function reserveResponseMemory({ connection }: HttpRequest): Promise<MemoryReservation> {
+  const share = shares.get(connection) ?? new ClientShare(responseMemory);
   shares.set(connection, share);
   const granted = Promise.withResolvers<void>();
   const claim = share.claim(EXPECTED_BYTES, granted.resolve);
@@ -118,7 +122,7 @@ async function call(
   const method = definitions.getOrInsertComputed(name, methodOf);
   const { requestStream, responseStream } = method;
   const requests = await inTurn(request, () => encode(method, request.body));
-  checkWaiting(request);
+  throwIfDisconnected(request);
   const type = defined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
   const { client, release } = takeClient(request.connection, serve, queue.clock);
@@ -162,13 +166,13 @@ async function call(
 
 async function inTurn<R>(request: HttpRequest, work: () => R): Promise<R> {
   const checked = (): R => {
-    checkWaiting(request);
+    throwIfDisconnected(request);
     return work();
   };
   return queue.hasTime ? checked() : queue.run(checked, request.connection);
 }
 
-function checkWaiting({ exchange }: HttpRequest): void {
+function throwIfDisconnected({ exchange }: HttpRequest): void {
   if (exchange.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
 }
 
@@ -180,7 +184,7 @@ class Body {
   readonly #hold: (bytes: number) => void;
   #first: Buffer | null = null;
   /** Whether the client has got the beginning of a response, and not its end. */
-  #isCut = false;
+  #isMidMessage = false;
   /** A DATA_LOSS error already written into the body. The transfer must then be aborted, because status 200 has been sent. */
   #loss: GrpcError | null = null;
 
@@ -204,17 +208,17 @@ class Body {
   async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
     if (this.#loss !== null) throw this.#loss;
     try {
-      const piece = this.#first ?? (await this.#next());
+      const chunk = this.#first ?? (await this.#next());
       this.#first = null;
-      if (piece === null) controller.close();
-      else controller.enqueue(piece);
+      if (chunk === null) controller.close();
+      else controller.enqueue(chunk);
     } catch (error) {
       if (!(error instanceof GrpcError)) throw error;
-      if (this.#isCut && isDataLoss(error)) {
+      if (this.#isMidMessage && isDataLoss(error)) {
         this.#loss = error;
         return controller.enqueue(Buffer.from(`\n${errorLine(error)}`));
       }
-      if (this.#isCut || !this.#isStream) throw error;
+      if (this.#isMidMessage || !this.#isStream) throw error;
       controller.enqueue(Buffer.from(errorLine(error)));
       controller.close();
     }
@@ -223,19 +227,19 @@ class Body {
   async #next(): Promise<Buffer | null> {
     const responses = this.#responses;
     const maxWhole = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
-    const maxLength = this.#isCut ? CHUNK_BYTES : maxWhole;
+    const maxLength = this.#isMidMessage ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
     try {
       do {
-        const piece = await responses.next();
-        if (piece === null) {
+        const chunk = await responses.next();
+        if (chunk === null) {
           this.cancel();
           return null;
         }
-        this.#hold(piece.length);
-        length += piece.length;
-        parts.push(piece);
+        this.#hold(chunk.length);
+        length += chunk.length;
+        parts.push(chunk);
       } while (responses.isWithinMessage && length < maxLength);
     } catch (error) {
       this.cancel();
@@ -243,10 +247,10 @@ class Body {
     } finally {
       this.#hold(-length);
     }
-    const wasCut = this.#isCut;
-    this.#isCut = responses.isWithinMessage;
+    const wasCut = this.#isMidMessage;
+    this.#isMidMessage = responses.isWithinMessage;
     if (this.#isStream && !wasCut) parts.unshift('{"result":');
-    if (this.#isStream && !this.#isCut) parts.push("}\n");
+    if (this.#isStream && !this.#isMidMessage) parts.push("}\n");
     // Write the parts straight into the buffer, because joining them first would copy them twice.
     const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
     parts.reduce((at, part) => at + bytes.write(part, at), 0);

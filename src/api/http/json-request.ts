@@ -8,7 +8,7 @@ import { defined } from "../../base/assert.ts";
 import { integerTag } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { invalid } from "../../base/received.ts";
-import { parseJson, type Json } from "./json-text.ts";
+import { parseJsonSequence, type Json } from "./json-text.ts";
 
 /** The types of numbers that proto/ uses. */
 const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
@@ -31,7 +31,7 @@ const writer = new MessageWriter();
 /** Returns the encoded messages of a body. An empty body is one empty message. Throws RaftKvError "invalidArgument". */
 export function encodeJson(type: protobuf.Type, body: Buffer): readonly Buffer[] {
   if (!isUtf8(body)) throw invalid("the request is not valid UTF-8");
-  const values = parseJson(body.toString());
+  const values = parseJsonSequence(body.toString());
   if (values.length === 0) return [Buffer.alloc(0)];
   return values.map((json) => {
     writer.clear();

@@ -25,7 +25,7 @@ const STEP_BYTES = 48 * 1024;
 
 /** The maximum size of a field's tag plus its varint value or length. */
 const MAX_FIELD_START_BYTES = 15;
-const WITH_LENGTH = 2;
+const LENGTH_DELIMITED = 2;
 
 export interface JsonResponsesParts {
   readonly open: (handler: ResponseHandler) => ClientCall;
@@ -43,7 +43,7 @@ export class JsonResponses implements ResponseHandler {
   isWithinMessage = false;
   readonly #form: JsonForm;
   readonly #parts: JsonResponsesParts;
-  readonly #pieces: AsyncGenerator<string, void>;
+  readonly #chunks: AsyncGenerator<string, void>;
   #arrived: Buffer[] = [];
   #arrivedBytes = 0;
   #end: CallEnd | null = null;
@@ -52,13 +52,13 @@ export class JsonResponses implements ResponseHandler {
   constructor(type: protobuf.Type, form: JsonForm, parts: JsonResponsesParts) {
     this.#form = form;
     this.#parts = parts;
-    this.#pieces = this.#responses(type);
+    this.#chunks = this.#responses(type);
     this.call = parts.open(this);
   }
 
   /** Resolves to the next chunk of JSON; null after the last response. Rejects with GrpcError. */
   async next(): Promise<string | null> {
-    const { done, value } = await this.#pieces.next();
+    const { done, value } = await this.#chunks.next();
     return done === true ? null : value;
   }
 
@@ -83,7 +83,7 @@ export class JsonResponses implements ResponseHandler {
   drained(): void {}
 
   async *#responses(type: protobuf.Type): AsyncGenerator<string, void> {
-    while (await this.#has(1)) {
+    while (await this.#waitForBytes(1)) {
       const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
       // The "raft" form is never converted in parts: it includes default values, so each part would repeat every field.
       if (byteLength <= STEP_BYTES || this.#form === "raft") {
@@ -105,7 +105,7 @@ export class JsonResponses implements ResponseHandler {
 
   /** Yields the JSON members of a message, without the enclosing braces. */
   async *#fields(type: protobuf.Type, byteLength: number): AsyncGenerator<string, void> {
-    const names = new Names();
+    const names = new FieldNameWriter();
     for (let rest = byteLength; rest > 0;) {
       const ahead = await this.#peek(Math.min(rest, STEP_BYTES + MAX_FIELD_START_BYTES));
       const { tag, start, end } = fieldAt(ahead, 0);
@@ -128,7 +128,7 @@ export class JsonResponses implements ResponseHandler {
 
   async *#base64(byteLength: number): AsyncGenerator<string, void> {
     for (let rest = byteLength; rest > 0;) {
-      await this.#has(1);
+      await this.#waitForBytes(1);
       // Stay within the first buffered chunk, to avoid a copy.
       const partBytes = Math.max(3, this.#arrived[0]?.length ?? 0);
       const bytes = await this.#take(Math.min(rest, STEP_BYTES, partBytes - (partBytes % 3)));
@@ -143,7 +143,7 @@ export class JsonResponses implements ResponseHandler {
   }
 
   /** Waits until `byteLength` bytes are buffered. Resolves to false if the call succeeds first, and rejects if it fails. */
-  async #has(byteLength: number): Promise<boolean> {
+  async #waitForBytes(byteLength: number): Promise<boolean> {
     while (this.#arrivedBytes < byteLength) {
       if (this.#end?.error) throw this.#end.error;
       if (this.#end !== null) return false;
@@ -154,7 +154,7 @@ export class JsonResponses implements ResponseHandler {
   }
 
   async #peek(byteLength: number): Promise<Buffer> {
-    if (!(await this.#has(byteLength)))
+    if (!(await this.#waitForBytes(byteLength)))
       throw new GrpcError(STATUS.internal, "the answer ended within a message");
     const [first] = this.#arrived;
     if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
@@ -183,7 +183,7 @@ export class JsonResponses implements ResponseHandler {
 }
 
 /** Writes the names and commas of an object whose members come in parts. A list can go on in the next part. */
-class Names {
+class FieldNameWriter {
   #last: string | null = null;
   #isList = false;
 
@@ -237,7 +237,7 @@ function newLabels({ fieldsArray }: protobuf.Type): readonly Label[] {
 }
 
 /** Converts some of a message's fields to JSON, without the enclosing braces. */
-function membersText(type: protobuf.Type, cursor: MessageCursor, names: Names): string {
+function membersText(type: protobuf.Type, cursor: MessageCursor, names: FieldNameWriter): string {
   let text = "";
   for (const [id, value] of valueTexts(type, cursor).entries()) {
     const field = type.fieldsById[id];
@@ -287,7 +287,7 @@ function fieldAt(
   const tag = cursor.integer();
   // Either a length or the value itself: etcd's responses have only length-delimited and varint fields.
   const value = cursor.integer();
-  return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === WITH_LENGTH ? value : 0) };
+  return { tag, start: cursor.at, end: cursor.at + ((tag & 7) === LENGTH_DELIMITED ? value : 0) };
 }
 
 /** Returns where the last field ends that fits into one step. */

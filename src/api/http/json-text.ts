@@ -21,7 +21,7 @@ const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;
 const WORDS = ["true", "false", "null"] as const;
 
 /** Returns the values that follow each other in the text. Throws RaftKvError "invalidArgument". */
-export function parseJson(text: string): readonly Json[] {
+export function parseJsonSequence(text: string): readonly Json[] {
   return new Parser(text).values();
 }
 

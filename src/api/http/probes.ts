@@ -1,6 +1,6 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
-import { turnsClientsAway, type Problem, type ProblemKind } from "../../health/problems.ts";
+import { isNotServing, type Problem, type ProblemKind } from "../../health/problems.ts";
 
 /** The inputs to a process's health probes. An omitted check does not apply to that process. */
 export interface HealthSource {
@@ -13,7 +13,7 @@ export interface HealthSource {
   readonly isLearner?: () => boolean;
 }
 
-export type Answer = (query: URLSearchParams) => Response | Promise<Response>;
+export type ProbeHandler = (query: URLSearchParams) => Response | Promise<Response>;
 
 /** Returns why the check fails; null if it passes. */
 type Check = (kinds: ReadonlySet<ProblemKind>) => string | null | Promise<string | null>;
@@ -47,10 +47,10 @@ async function kindsOf(
 /** Resolves to a frontend's status in gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
 export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
   const problems = await source.problems(false);
-  return !turnsClientsAway(problems) && problems.every(({ kind }) => kind !== "noLeader");
+  return !isNotServing(problems) && problems.every(({ kind }) => kind !== "noLeader");
 }
 
-const NOT_OPEN = "this cluster has not taken over from its source";
+const NOT_TAKEN_OVER = "this cluster has not taken over from its source";
 const BEHIND = "this member has not caught up since its start";
 
 /** etcd has no such checks, so they are listed only when they fail. */
@@ -71,7 +71,7 @@ const healthCounts = { success: 0, failures: 0 };
 const checkCounts = new Map<string, CheckCounts>();
 
 /** Returns the probe handlers, keyed by HTTP path. */
-export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
+export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> {
   const { read, isBehind, isLearner } = source;
   const ready: Readonly<Record<string, Check>> = {
     data_corruption: (kinds) => (kinds.has("corrupt") ? "alarm activated: CORRUPT" : null),
@@ -79,29 +79,29 @@ export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
     linearizable_read: async (kinds) =>
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
-    [STANDBY]: (kinds) => (kinds.has("standby") ? NOT_OPEN : null),
+    [STANDBY]: (kinds) => (kinds.has("standby") ? NOT_TAKEN_OVER : null),
     [WRITE]: (kinds) => firstOf([...STALLS, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
     ["/health", (query) => health(source, query)],
     // A restart does not help a member that waits for its cluster, so it is alive.
-    ...answersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
-    ...answersOf("readyz", ready, source),
+    ...probeHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
+    ...probeHandlersOf("readyz", ready, source),
   ]);
 }
 
-function answersOf(
+function probeHandlersOf(
   type: string,
   checks: Readonly<Record<string, Check>>,
   source: HealthSource,
-): (readonly [string, Answer])[] {
+): (readonly [string, ProbeHandler])[] {
   const all = Object.entries(checks);
   for (const [name] of all) countsOf(type, name);
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
     [`/${type}`, async (query) => run(type, included(query), await kindsOf(source), query)],
-    ...all.map((one): readonly [string, Answer] => [
+    ...all.map((one): readonly [string, ProbeHandler] => [
       `/${type}/${one[0]}`,
       async (query) => run(type, [one], await kindsOf(source), query),
     ]),
@@ -126,13 +126,13 @@ async function run(
 }
 
 async function health(source: HealthSource, query: URLSearchParams): Promise<Response> {
-  const reason = await illness(source, query);
+  const reason = await unhealthyReason(source, query);
   healthCounts[reason === "" ? "success" : "failures"] += 1;
   return Response.json({ health: String(reason === ""), reason }, { status: reason === "" ? 200 : 503 });
 }
 
 /** Resolves to the reason why /health fails, or to "" if the process is healthy. */
-async function illness(source: HealthSource, query: URLSearchParams): Promise<string> {
+async function unhealthyReason(source: HealthSource, query: URLSearchParams): Promise<string> {
   const isSerializable = query.get("serializable") === "true";
   const kinds = await kindsOf(source, isSerializable);
   const included = ALARMS.filter(([, name]) => !query.getAll("exclude").includes(name));
@@ -140,7 +140,7 @@ async function illness(source: HealthSource, query: URLSearchParams): Promise<st
   if (alarm !== null) return `ALARM ${alarm}`;
   // A serializable probe needs no leader: it passes if the process responds and has no alarm.
   if (isSerializable) return "";
-  if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_OPEN}`;
+  if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_TAKEN_OVER}`;
   const stall = firstOf(STALLS, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";

@@ -3,7 +3,7 @@ import { traitsOf } from "../../base/observability/event-kinds.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { spanText } from "./event-texts.ts";
 import type { Journal } from "./journal.ts";
 import { CLOCK_TOLERANCE_MS, mergeJournals } from "./merge.ts";
@@ -35,7 +35,7 @@ const TIMELINE_TIMEOUT_MS = 500;
 
 /** The journal and identity of the member that serves the call. */
 export interface OwnJournal {
-  readonly identity: Pick<Identity, "clusterId" | "serverId">;
+  readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   readonly journal: Pick<Journal, "events" | "fault">;
   readonly timeOfDay: () => number;
   readonly isRoot: (call: CallContext) => boolean;

@@ -123,7 +123,7 @@ export class Journal {
   /** Stores an event, unless the journal already has a copy that is at least as complete. */
   receive(event: JournalEvent): void {
     const known = this.#list.get(event.id);
-    if (known !== undefined && !knowsMore(event, known)) return;
+    if (known !== undefined && !isMoreComplete(event, known)) return;
     this.#list.set(event);
     this.#file?.append(encodeEvent(event));
   }
@@ -132,7 +132,7 @@ export class Journal {
   summarise(topic: string, given: NewEvent): JournalEvent | null {
     const nowMs = Math.round(this.#parts.timeOfDay());
     const first = this.#list.get(this.#summaries.get(topic) ?? "");
-    if (first === undefined || !continues(first, nowMs)) {
+    if (first === undefined || !isSummaryOpen(first, nowMs)) {
       if (this.#summaries.size >= MAX_SUMMARIES) this.#summaries.clear();
       const event = this.keep(given);
       this.#summaries.set(topic, event.id);
@@ -163,11 +163,11 @@ export class Journal {
  * Returns whether `copy` has more repeats than `other`, or adds the author, which only the member that served the
  * change knows.
  */
-export function knowsMore(copy: JournalEvent, other: JournalEvent): boolean {
+export function isMoreComplete(copy: JournalEvent, other: JournalEvent): boolean {
   return copy.repeats > other.repeats || (copy.address !== "" && other.address === "");
 }
 
-function continues({ timeMs, lastMs }: JournalEvent, nowMs: number): boolean {
+function isSummaryOpen({ timeMs, lastMs }: JournalEvent, nowMs: number): boolean {
   return (
     nowMs >= timeMs && nowMs - timeMs < MAX_SUMMARY_MS && nowMs - Math.max(timeMs, lastMs) < SUMMARY_PAUSE_MS
   );

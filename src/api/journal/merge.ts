@@ -7,7 +7,7 @@
  */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 import { electionText, type ElectionCause } from "./event-texts.ts";
-import { knowsMore } from "./journal.ts";
+import { isMoreComplete } from "./journal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** Two members' reports that are further apart concern different incidents. */
@@ -35,7 +35,7 @@ export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): r
   const copies = new Map<string, JournalEvent>();
   for (const event of journals.flat()) {
     const known = copies.get(event.id);
-    if (known === undefined || knowsMore(event, known)) copies.set(event.id, event);
+    if (known === undefined || isMoreComplete(event, known)) copies.set(event.id, event);
   }
   const all = [...copies.values()].toSorted(byTime);
   const certain = incidentsOf(all.filter(({ seenDuring }) => seenDuring === undefined));
@@ -96,7 +96,7 @@ class Outages {
   readonly #open = new Map<MemberId, Incident | null>();
 
   /** Outages during which the member still recorded events, and which a crash therefore did not cause. */
-  readonly #outlived = new Set<Incident>();
+  readonly #survivedOutages = new Set<Incident>();
 
   /** Returns false if the event repeats, or was merged into, an earlier incident. Call it in chronological order. */
   isNew(event: Incident): boolean {
@@ -120,7 +120,8 @@ class Outages {
       case "stopped":
       case "failed":
       case "removed":
-        if (open && !(kind === "crashed" && this.#outlived.has(open)) && absorbs(open, event)) return false;
+        if (open && !(kind === "crashed" && this.#survivedOutages.has(open)) && mergeIntoOutage(open, event))
+          return false;
         this.#open.set(member, event);
         return true;
       // These events come from the Raft log, so they do not show that the member is running.
@@ -135,14 +136,14 @@ class Outages {
         // serves.
         if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_MS)
-          this.#outlived.add(open);
+          this.#survivedOutages.add(open);
         return true;
     }
   }
 }
 
 /** Returns whether `later` belongs to the outage that `open` began, and if so merges its details into `open`. */
-function absorbs(open: Incident, later: Incident): boolean {
+function mergeIntoOutage(open: Incident, later: Incident): boolean {
   const isClose = later.timeMs - open.timeMs < SAME_INCIDENT_MS;
   const complete = (fields: Partial<Incident>): boolean => Boolean(Object.assign(open, fields));
   if (open.kind === "unreachable" && open.cause !== "partition") {

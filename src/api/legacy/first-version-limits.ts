@@ -2,12 +2,12 @@
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { onlyKeyOf } from "../../engine/kv/key-range.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Comparison, Transaction } from "../../engine/kv/txn/transaction.ts";
+import type { TxnComparison, TxnOperation } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { checkOverlap } from "../etcd/kv/transaction-check.ts";
 import type { EtcdContext } from "../etcd/context.ts";
-import { isRaised } from "../../net/requests/request-limits.ts";
+import { exceedsDefaultLimits } from "../../net/requests/request-limits.ts";
 
 /** Limits on a transaction's work. A 0.1 member blocks while it applies one, and could lose contact with its leader. */
 const FIRST_VERSION_COMPARED = 100_000;
@@ -15,7 +15,7 @@ const FIRST_VERSION_SCANS = 32;
 
 /** Returns whether the default request limits apply despite higher configured ones, because a 0.1 member cannot handle more. */
 export function hasLowerLimits({ machine, requestLimits }: EtcdContext): boolean {
-  return machine.clusterInfo.version === FIRST_VERSION && isRaised(requestLimits);
+  return machine.clusterInfo.version === FIRST_VERSION && exceedsDefaultLimits(requestLimits);
 }
 
 /** Rejects `hashedPassword` at cluster version 1, because a 0.1 leader would ignore the field. */
@@ -30,7 +30,7 @@ export function checkHashedPassword({ clusterInfo }: Pick<StateReader, "clusterI
 /** Refuses a transaction that compares or scans too many keys. */
 export function checkComparisons(
   { store, clusterInfo }: Pick<StateReader, "store" | "clusterInfo">,
-  transaction: Transaction,
+  transaction: TxnOperation,
 ): void {
   if (clusterInfo.version > FIRST_VERSION) return;
   checkOverlap(transaction, FIRST_VERSION_SCANS);
@@ -42,7 +42,11 @@ export function checkComparisons(
   }
 }
 
-function* comparisonsOf({ compare, success, failure }: Transaction): Generator<Comparison, void, undefined> {
+function* comparisonsOf({
+  compare,
+  success,
+  failure,
+}: TxnOperation): Generator<TxnComparison, void, undefined> {
   yield* compare;
   for (const operation of [...success, ...failure]) {
     if (operation.kind === "transaction") yield* comparisonsOf(operation);

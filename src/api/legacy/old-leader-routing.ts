@@ -4,7 +4,7 @@
  *
  *   API --> notes each caller --> routing --> link: if the leader is old, sends each caller's request instead of the message
  */
-import type { Caller } from "../../auth/rights.ts";
+import type { CallSource } from "../../auth/rights.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
@@ -17,7 +17,7 @@ import type {
   LeaderLink,
   LeaderRequest,
   LeaderReply,
-  Silence,
+  NoReplyCause,
 } from "../../routing/leader-link.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
 import { createRouting, type Routing } from "../../routing/routing.ts";
@@ -29,7 +29,7 @@ type OldCalls = Pick<OldLeader, "write" | "call" | "close">;
 /** Returns null for a server that is no member. */
 type Connect = (id: MemberId) => OldCalls | null;
 
-interface NotedWrite {
+interface TrackedWrite {
   readonly command: Command;
   readonly ids: RoutedCall;
   readonly writer: Writer;
@@ -64,12 +64,12 @@ export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Ro
 
 class OldLeaderLink implements LeaderLink {
   /** The original caller of each leader request, keyed by the request's body. */
-  readonly askers = new WeakMap<Buffer, Caller>();
+  readonly askers = new WeakMap<Buffer, CallSource>();
   readonly #parts: RoutingParts;
   readonly #connect: Connect;
   readonly #ids: CallIds;
   /** The in-flight writes, keyed by their formatted retry ids. */
-  readonly #writes = new Map<string, NotedWrite>();
+  readonly #writes = new Map<string, TrackedWrite>();
   #old: { readonly term: Term; readonly leader: OldCalls } | null = null;
 
   constructor(parts: RoutingParts, connect: Connect) {
@@ -83,7 +83,7 @@ class OldLeaderLink implements LeaderLink {
   async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#ids.next();
     const key = formatCallIds(ids);
-    const noted: NotedWrite = { command, ids, writer, refusal: null, isApplied: false };
+    const noted: TrackedWrite = { command, ids, writer, refusal: null, isApplied: false };
     this.#writes.set(key, noted);
     const outcome = await writes.write(decodeCommand(encodeCommand(command, ids)), {
       ...writer,
@@ -96,17 +96,17 @@ class OldLeaderLink implements LeaderLink {
     return outcome;
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const old = this.#oldLeader;
-    if (old === null) this.#parts.link.forward(to, request, this.#noticing(to, settle));
-    else void this.#pass(old, request.commands).then(settle);
+    if (old === null) this.#parts.link.forward(to, request, this.#detectOldLeader(to, settle));
+    else void this.#forwardToOldLeader(old, request.commands).then(settle);
   }
 
-  ask(to: MemberId, leaderRequest: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
+  ask(to: MemberId, leaderRequest: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
     const old = this.#oldLeader;
     const caller = old === null ? undefined : this.askers.get(leaderRequest.body);
     if (old === null || caller === undefined)
-      return this.#parts.link.ask(to, leaderRequest, this.#noticing(to, settle));
+      return this.#parts.link.ask(to, leaderRequest, this.#detectOldLeader(to, settle));
     void old
       .call(caller, [leaderRequest.topic, leaderRequest.body], leaderRequest.timeoutMs)
       .then((answer) => settle(typeof answer === "string" ? answer : { ...NO_REFUSAL, answer }));
@@ -119,7 +119,10 @@ class OldLeaderLink implements LeaderLink {
   }
 
   /** Wraps `settle` to detect a 0.1 leader by its UNIMPLEMENTED reply. Routing then resends the message after a pause. */
-  #noticing<R>(to: MemberId, settle: (reply: R | Silence) => void): (reply: R | Silence) => void {
+  #detectOldLeader<R>(
+    to: MemberId,
+    settle: (reply: R | NoReplyCause) => void,
+  ): (reply: R | NoReplyCause) => void {
     const { node } = this.#parts;
     if (node.clusterVersion > FIRST_VERSION) return settle;
     return (reply) => {
@@ -139,7 +142,10 @@ class OldLeaderLink implements LeaderLink {
     return this.#old?.leader ?? null;
   }
 
-  async #pass(old: OldCalls, commands: readonly Buffer[]): Promise<ForwardReply | Silence> {
+  async #forwardToOldLeader(
+    old: OldCalls,
+    commands: readonly Buffer[],
+  ): Promise<ForwardReply | NoReplyCause> {
     const writes = commands.map((bytes) => {
       const { routed } = decodeCommand(bytes);
       return routed === null ? undefined : this.#writes.get(formatCallIds(routed));
@@ -154,7 +160,7 @@ class OldLeaderLink implements LeaderLink {
     return open.some((reply) => reply === "lost" || Buffer.isBuffer(reply)) ? "lost" : "unseen";
   }
 
-  async #send(old: OldCalls, write: NotedWrite | undefined): Promise<OldReply> {
+  async #send(old: OldCalls, write: TrackedWrite | undefined): Promise<OldReply> {
     if (write?.writer.caller === undefined) return "unseen";
     const timeoutMs = Math.max(1, Math.ceil(write.writer.deadlineMs - this.#parts.clock.nowMs()));
     const reply = await old.write(write.writer.caller, write.command, write.ids, timeoutMs);

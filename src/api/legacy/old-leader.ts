@@ -2,8 +2,8 @@
 import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
-import type { Caller } from "../../auth/rights.ts";
-import { isNamed } from "../../client-core/meaning.ts";
+import type { CallSource } from "../../auth/rights.ts";
+import { hasErrorName } from "../../client-core/meaning.ts";
 import { putOutcome } from "../../leader-proxy/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
@@ -12,23 +12,23 @@ import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
-import type { Silence } from "../../routing/leader-link.ts";
+import type { NoReplyCause } from "../../routing/leader-link.ts";
 import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
 import { METHODS } from "../../net/methods.ts";
 
 /** The response without its header, the leader's refusal, or what is known of a call without an answer. */
-export type OldReply = Buffer | GrpcError | Silence;
+export type OldReply = Buffer | GrpcError | NoReplyCause;
 
 /** Keeps the receiver from passing the call on again. */
-const PASSED = "raftkv-passed";
+const FORWARDED_HEADER = "raftkv-passed";
 
 /** Statuses that leave a write's outcome unknown. Release 0.1 returns "leader changed" for a write that may still commit. */
-const DOUBTFUL: ReadonlySet<number> = new Set([
+const UNKNOWN_OUTCOME_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
   STATUS.cancelled,
@@ -59,7 +59,7 @@ export class OldLeader {
   }
 
   /** Sends a write in the API that its client has used, because the APIs have different limits. */
-  async write(caller: Caller, command: Command, ids: RoutedCall, timeoutMs: number): Promise<OldReply> {
+  async write(caller: CallSource, command: Command, ids: RoutedCall, timeoutMs: number): Promise<OldReply> {
     if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
       return this.#put(caller, command, ids, timeoutMs);
     const request = etcdRequestOf(command);
@@ -68,22 +68,22 @@ export class OldLeader {
   }
 
   call(
-    caller: Caller,
+    caller: CallSource,
     [path, request]: EtcdRequest,
     timeoutMs: number,
     more: Metadata = [],
   ): Promise<OldReply> {
-    const metadata: Metadata = [[PASSED, "1"], ...more, ...this.#credentialsOf(caller)];
+    const metadata: Metadata = [[FORWARDED_HEADER, "1"], ...more, ...this.#credentialsOf(caller)];
     return new Promise((resolve) => {
-      callUnary(
+      sendUnaryRequest(
         this.#etcd,
         path,
         frameMessage(request),
         { timeoutMs, metadata },
         (answer, { error, isUnprocessed }) => {
           if (answer !== null) resolve(withoutHeader(answer));
-          else if (isUnprocessed || isNamed(error, "notLeader")) resolve("unseen");
-          else resolve(error === null || DOUBTFUL.has(error.status) ? "lost" : error);
+          else if (isUnprocessed || hasErrorName(error, "notLeader")) resolve("unseen");
+          else resolve(error === null || UNKNOWN_OUTCOME_STATUSES.has(error.status) ? "lost" : error);
         },
       );
     });
@@ -95,7 +95,7 @@ export class OldLeader {
     this.#native.close();
   }
 
-  #put(caller: Caller, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldReply> {
+  #put(caller: CallSource, command: Command, routed: RoutedCall, timeoutMs: number): Promise<OldReply> {
     const { routerId, routerCall, pending: routerPending } = routed;
     const ids = { ...command.request, routerId, routerCall, routerPending };
     const credentials = this.#credentialsOf(caller);
@@ -115,7 +115,7 @@ export class OldLeader {
     });
   }
 
-  #credentialsOf(caller: Caller): Metadata {
+  #credentialsOf(caller: CallSource): Metadata {
     const { connection } = caller;
     if (connection === null) return this.#authenticator.asServer.credentials(this.#address);
     return this.#authenticator.credentialsOf({ connection, header: (name) => caller.header(name) })(

@@ -3,7 +3,7 @@
  * release the memory reserved for it.
  */
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
-import { valueOf } from "../../net/grpc/http2/request-head.ts";
+import { headerValue } from "../../net/grpc/http2/request-head.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 const DELAYED = "raftkv-delayed";
@@ -12,12 +12,12 @@ const DELAYED = "raftkv-delayed";
  * Metadata from a frontend that already holds many rate-limited calls. The member then rejects excess calls instead of
  * queuing them.
  */
-export const CROWDED = "raftkv-crowded";
+export const BACKLOG_FULL_HEADER = "raftkv-crowded";
 
 export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {
   call.sendHeaders([[DELAYED, "1"]]);
 }
 
 export function isDelayed(headers: readonly HeaderField[]): boolean {
-  return valueOf(headers, DELAYED) !== null;
+  return headerValue(headers, DELAYED) !== null;
 }

@@ -14,7 +14,7 @@ import {
 import type { Node } from "../../engine/node/node.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import {
   LIST_LIMITS,
@@ -139,7 +139,13 @@ async function statusesAt(
   const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
   const request = frameMessage(LIST_LIMITS.requestSerialize({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
-    callUnary(client.grpc, RPC.Limits.ListLimits.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);
+    sendUnaryRequest(
+      client.grpc,
+      RPC.Limits.ListLimits.path,
+      request,
+      { timeoutMs: MEMBER_TIMEOUT_MS },
+      resolve,
+    );
   });
   client.close();
   return answer === null ? null : LIST_LIMITS.responseDeserialize(answer).limits;

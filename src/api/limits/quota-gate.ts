@@ -15,8 +15,8 @@ import { isInRange, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/
 import { QUOTAS, type Limit, type Quota } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ProposalGate, Ticket } from "../../routing/forward-handler.ts";
-import { LATER } from "../../routing/leader-link.ts";
+import type { ProposalGate, ReleaseQuota } from "../../routing/forward-handler.ts";
+import { RETRY_LATER } from "../../routing/leader-link.ts";
 import { subjectText, type LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 import {
@@ -29,7 +29,7 @@ import {
   wholeSize,
 } from "./write-effect.ts";
 
-export interface GateParts {
+export interface QuotaGateParts {
   readonly node: Pick<Node, "status" | "termAt" | "appliedIndex">;
   readonly machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying" | "isRepetition">;
   readonly usage: Pick<QuotaUsage, "of">;
@@ -39,7 +39,7 @@ export interface GateParts {
 type Verdict = "admitted" | "later" | "refused";
 
 export class QuotaGate implements ProposalGate {
-  readonly #parts: GateParts;
+  readonly #parts: QuotaGateParts;
   #limits: readonly Limit[] = [];
   #withQuotas: readonly Limit[] = [];
   readonly #inFlight = new Set<Effect>();
@@ -47,7 +47,7 @@ export class QuotaGate implements ProposalGate {
   readonly #reserved = new Map<Limit, Growth>();
   #reservedRevision = 0;
 
-  constructor(parts: GateParts) {
+  constructor(parts: QuotaGateParts) {
     this.#parts = parts;
   }
 
@@ -63,7 +63,7 @@ export class QuotaGate implements ProposalGate {
     return this.#withQuotas.length > 0;
   }
 
-  admit(bytes: Buffer): Ticket | string {
+  admit(bytes: Buffer): ReleaseQuota | string {
     const command = decodeCommand(bytes);
     const effect = possibleEffect(command);
     const limits = this.#withQuotas.filter(({ name }) =>
@@ -99,7 +99,7 @@ export class QuotaGate implements ProposalGate {
       enforced === undefined &&
       verdicts.some(({ limit, verdict }) => verdict === "later" && !limit.isDryRun)
     )
-      return LATER;
+      return RETRY_LATER;
     for (const { limit, quota } of exceeded) tally.reached(limit, quota);
     if (enforced === undefined) return null;
     const { limit, quota } = enforced;
@@ -119,16 +119,18 @@ export class QuotaGate implements ProposalGate {
     if (most === 0 && !mayBeSpent) return this.#mayUndoCredit(possible, limit, quota) ? "later" : "admitted";
     const used = usage.of(limit.name, quota);
     if (used === null) return "later";
-    const room = (limit[quota] ?? Infinity) - used;
+    const remainingQuota = (limit[quota] ?? Infinity) - used;
     // While an entry is partly applied, usage excludes its deleted keys but the store still shows them. So count each
     // put as new.
     if (machine.isApplying)
-      return wholeSize(limit.name, [possible, ...this.#inFlight])[quota] <= room ? "admitted" : "later";
-    const unreserved = room - this.#reservedUnder(limit)[quota];
+      return wholeSize(limit.name, [possible, ...this.#inFlight])[quota] <= remainingQuota
+        ? "admitted"
+        : "later";
+    const unreserved = remainingQuota - this.#reservedUnder(limit)[quota];
     if (most <= unreserved) return "admitted";
     const likely = likelyEffect(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
-    if (growth > 0 && growth > room) return "refused";
+    if (growth > 0 && growth > remainingQuota) return "refused";
     // A dry run must not delay the write, so it counts an uncertain case as refused.
     if (growth > 0 && growth > unreserved) return limit.isDryRun ? "refused" : "later";
     // The write fits only because of its comparisons or the space it frees. Retry later if an in-flight write could
@@ -141,8 +143,8 @@ export class QuotaGate implements ProposalGate {
   #mayUndoCredit({ puts }: Effect, limit: Limit, quota: Quota): boolean {
     const reserved = this.#reservedUnder(limit)[quota];
     if (reserved === 0) return false;
-    const room = (limit[quota] ?? Infinity) - (this.#parts.usage.of(limit.name, quota) ?? 0);
-    return reserved > room && puts.keys().some((key) => this.#isChanging(singleKey(key)));
+    const remainingQuota = (limit[quota] ?? Infinity) - (this.#parts.usage.of(limit.name, quota) ?? 0);
+    return reserved > remainingQuota && puts.keys().some((key) => this.#isChanging(singleKey(key)));
   }
 
   #reservedUnder(limit: Limit): Growth {

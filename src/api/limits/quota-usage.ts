@@ -9,7 +9,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 
-interface Sum {
+interface PrefixUsage {
   readonly prefix: ByteString;
   bytes: number;
   /** The initial scan of the prefix, or null once it is complete. */
@@ -20,7 +20,7 @@ export class QuotaUsage {
   readonly #machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">;
   #store: StoreReader | null = null;
   #limits: readonly Limit[] | null = null;
-  #sums: readonly Sum[] = [];
+  #sums: readonly PrefixUsage[] = [];
   #isCounting = false;
 
   constructor(machine: Pick<StateReader, "store" | "clusterInfo" | "isApplying">) {
@@ -40,7 +40,7 @@ export class QuotaUsage {
     const { store, clusterInfo, isApplying } = this.#machine;
     // Start no scan while an entry is partly applied: neither the scan nor the listener would see its changes so far.
     if ((clusterInfo.limits !== this.#limits || store !== this.#store) && !isApplying)
-      this.#follow(store, clusterInfo.limits);
+      this.#trackLimits(store, clusterInfo.limits);
     if (!this.#isCounting || store !== this.#store) return false;
     const sum = this.#sums.find(({ counting }) => counting !== null);
     if (sum?.counting?.steps.next().done === true) endCount(sum);
@@ -49,10 +49,10 @@ export class QuotaUsage {
   }
 
   stop(): void {
-    this.#follow(this.#machine.store, []);
+    this.#trackLimits(this.#machine.store, []);
   }
 
-  #follow(store: StoreReader, limits: readonly Limit[]): void {
+  #trackLimits(store: StoreReader, limits: readonly Limit[]): void {
     const kept = store === this.#store ? this.#sums : [];
     const sums = limits
       .filter(({ bytes }) => bytes !== undefined)
@@ -67,8 +67,8 @@ export class QuotaUsage {
   }
 }
 
-function beginCount(store: StoreReader, prefix: ByteString): Sum {
-  const sum: Sum = { prefix, bytes: 0, counting: null };
+function beginCount(store: StoreReader, prefix: ByteString): PrefixUsage {
+  const sum: PrefixUsage = { prefix, bytes: 0, counting: null };
   const steps = store.visitAt(keysWithPrefix(prefix), store.revision, false, store.newPace(), (id) => {
     sum.bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
     return true;
@@ -77,7 +77,7 @@ function beginCount(store: StoreReader, prefix: ByteString): Sum {
   return sum;
 }
 
-function endCount(sum: Sum): void {
+function endCount(sum: PrefixUsage): void {
   sum.counting?.unpin();
   sum.counting = null;
 }

@@ -2,7 +2,7 @@
  * Holds a call back from its handler until its rate limits allow it. A rejected call has therefore had no effect, and a
  * waiting call uses no event-loop time and no serving memory (net/grpc/README.md).
  */
-import type { Rights } from "../../auth/rights.ts";
+import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
 import type { Rate } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
@@ -10,7 +10,7 @@ import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/serv
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
-import { announceDelay, CROWDED } from "./delay-notice.ts";
+import { announceDelay, BACKLOG_FULL_HEADER } from "./delay-notice.ts";
 import { subjectText } from "./limit-tally.ts";
 import type { RateReservation } from "./rate-reservation.ts";
 import type { RateQueue } from "./rate-queue.ts";
@@ -23,16 +23,16 @@ import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { requestCostOf } from "./request-cost.ts";
 import { failsInReply } from "../calls/pipeline.ts";
-import { CALL_BYTES } from "../../net/grpc/server/call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /**
  * The total size of the requests that may wait for rate limits. Further calls are rejected, or they would block their
  * connections.
  */
-const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
+const MAX_WAITING_BYTES = 64 * 1024 * 1024;
 /**
  * Each rate limit may queue about this much even then, so that one flood cannot take all slots. The total is capped at
- * twice `MAX_ASIDE_BYTES`.
+ * twice `MAX_WAITING_BYTES`.
  */
 const RESERVED_BYTES = 4 * 1024 * 1024;
 
@@ -46,26 +46,26 @@ const UNITS: Readonly<Record<Rate, string>> = {
   readBytesPerSecond: "read bytes",
 };
 
-export interface GateParts {
+export interface RateGateParts {
   readonly rates: Rates;
   readonly machine: Pick<StateReader, "store">;
   readonly requestLimits: RequestLimits;
-  readonly rights: Pick<Rights, "mayTouch" | "userOf" | "sightOf">;
+  readonly rights: Pick<Authorizer, "mayTouch" | "userOf" | "historyVisibilityOf">;
   readonly clock: Clock;
 }
 
 export class RateGate {
-  readonly parts: GateParts;
+  readonly parts: RateGateParts;
   /** The waiting calls and their total size. Only GatedCall uses these fields. */
   readonly waiting = new Set<GatedCall>();
-  asideBytes = 0;
+  waitingBytes = 0;
 
-  constructor(parts: GateParts) {
+  constructor(parts: RateGateParts) {
     this.parts = parts;
   }
 
   /** Wraps a method in the rate limits. Its requests are decoded on `turns`, the queue of its port. */
-  before(path: string, method: Method, turns: TurnQueue): Method {
+  wrap(path: string, method: Method, turns: TurnQueue): Method {
     const { rates, requestLimits } = this.parts;
     const rpc = METHODS.get(path);
     if (rpc?.format.keys === undefined || rpc.unrated) return method;
@@ -169,13 +169,13 @@ class GatedCall implements CallHandler {
     const { rates, rights, machine } = gate.parts;
     const keys = keysOfRequest(rpc, decode, call, request);
     if (keys === null) return null;
-    const passageWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
+    const reservationWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
       rates.reservationOf(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
-      const reservation = passageWithin(null);
+      const reservation = reservationWithin(null);
       if (reservation === null || !rights.mayTouch(call, keys)) return null;
       if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
-      return passageWithin(rights.sightOf(call, keys.operation.range).ranges);
+      return reservationWithin(rights.historyVisibilityOf(call, keys.operation.range).ranges);
     } catch (error) {
       if (error instanceof GrpcError) return null;
       throw error;
@@ -185,10 +185,11 @@ class GatedCall implements CallHandler {
   #wait(request: Buffer, reservation: RateReservation): void {
     const call = this.#call;
     const { gate } = this.#route;
-    const bytes = gate.asideBytes + CALL_BYTES + request.length;
-    const isCrowded = bytes > MAX_ASIDE_BYTES || call.header(CROWDED) !== null;
-    const hasUsedReserve = (reservation.crowd - 1) * (CALL_BYTES + request.length) > RESERVED_BYTES;
-    if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_ASIDE_BYTES)) {
+    const bytes = gate.waitingBytes + CALL_OVERHEAD_BYTES + request.length;
+    const isCrowded = bytes > MAX_WAITING_BYTES || call.header(BACKLOG_FULL_HEADER) !== null;
+    const hasUsedReserve =
+      (reservation.queueLength - 1) * (CALL_OVERHEAD_BYTES + request.length) > RESERVED_BYTES;
+    if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_WAITING_BYTES)) {
       reservation.overflowed();
       return this.#refuseBecause("has too many waiting calls");
     }
@@ -198,9 +199,9 @@ class GatedCall implements CallHandler {
     call.record.decoded = null;
     // Copy a small request, so that it does not keep the whole socket buffer alive.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
-    gate.asideBytes = bytes;
+    gate.waitingBytes = bytes;
     call.hold(-request.length);
-    call.memory.stepAside();
+    call.memory.releaseRequestMemory();
     announceDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
@@ -226,7 +227,7 @@ class GatedCall implements CallHandler {
     if (reservation !== null) {
       if (call.record.delay !== null) call.record.delay.endedMs = this.#route.gate.parts.clock.nowMs();
       const { onEnded } = call;
-      call.record.onAnswer = (bytes) => reservation.answered(bytes);
+      call.record.onAnswer = (bytes) => reservation.chargeResponseBytes(bytes);
       call.onEnded = (status) => {
         reservation.finish();
         onEnded?.(status);
@@ -248,7 +249,7 @@ class GatedCall implements CallHandler {
     const { gate } = this.#route;
     this.#request = null;
     this.#deadline?.cancel();
-    if (gate.waiting.delete(this)) gate.asideBytes -= CALL_BYTES + request.length;
+    if (gate.waiting.delete(this)) gate.waitingBytes -= CALL_OVERHEAD_BYTES + request.length;
     else this.#call.hold(-request.length);
     return request;
   }

@@ -72,16 +72,16 @@ export class RateQueue {
   #limit: Limit;
   readonly #id: number;
   readonly #clock: Clock;
-  readonly #onNews: () => void;
+  readonly #onReportDue: () => void;
   #allowance: number;
-  #grownAtMs: number;
+  #refilledAtMs: number;
   #spacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
   /** The entries of `#waiters`, indexed by priority. */
-  readonly #lanes = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
+  readonly #waitersByPriority = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
   #nextOvertakingMs = -Infinity;
   /** The first waiting call of each other member. */
-  readonly #elsewhere = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
+  readonly #remoteWaiters = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /** Admitted calls whose response size is still unknown, each with the time at which it stops counting. */
   readonly #unmeasured = new Map<Waiter, number>();
   #lastAnswerBytes: number | null = null;
@@ -92,15 +92,15 @@ export class RateQueue {
   #timer: Timer | null = null;
   #isRemoved = false;
 
-  /** `onNews` is called when there is usage to report to the other members. */
-  constructor(limit: Limit, rate: Rate, { id, clock }: QueueMember, onNews: () => void) {
+  /** `onReportDue` is called when there is usage to report to the other members. */
+  constructor(limit: Limit, rate: Rate, { id, clock }: QueueMember, onReportDue: () => void) {
     this.#limit = limit;
     this.rate = rate;
     this.#id = id;
     this.#clock = clock;
-    this.#onNews = onNews;
+    this.#onReportDue = onReportDue;
     this.#allowance = BURST_MS * this.#perMs;
-    this.#grownAtMs = clock.nowMs();
+    this.#refilledAtMs = clock.nowMs();
   }
 
   get limit(): Limit {
@@ -128,11 +128,11 @@ export class RateQueue {
   }
 
   /** Returns how many calls wait with the same priority. */
-  crowdOf({ priority = 0 }: Waiter): number {
-    return this.#lanes[priority].size;
+  queueLengthFor({ priority = 0 }: Waiter): number {
+    return this.#waitersByPriority[priority].size;
   }
 
-  /** Charges a call and returns the amount. An unknown amount is estimated, and `measured` must be called later. */
+  /** Charges a call and returns the amount. An unknown amount is estimated, and `recordResponseSize` must be called later. */
   take(waiter: Waiter): number {
     if (waiter.amount === null) this.#unmeasured.set(waiter, this.#clock.nowMs() + UNMEASURED_MS);
     const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
@@ -143,17 +143,17 @@ export class RateQueue {
 
   add(waiter: Waiter): void {
     this.#waiters.add(waiter);
-    if (this.#lanes[waiter.priority ?? 0].add(waiter).size === 1) this.#wakeIn(0);
-    this.#onNews();
+    if (this.#waitersByPriority[waiter.priority ?? 0].add(waiter).size === 1) this.#wakeIn(0);
+    this.#onReportDue();
   }
 
   remove(waiter: Waiter): void {
-    this.#lanes[waiter.priority ?? 0].delete(waiter);
+    this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
     if (this.#waiters.delete(waiter)) this.#wakeIn(0);
   }
 
   /** Records the actual size of a response, or 0 if there was none. */
-  measured(waiter: Waiter, bytes: number): void {
+  recordResponseSize(waiter: Waiter, bytes: number): void {
     if (bytes > 0) this.#lastAnswerBytes = bytes;
     if (this.#unmeasured.delete(waiter)) this.#wakeIn(0);
   }
@@ -163,9 +163,9 @@ export class RateQueue {
     this.#subtract(amount);
     this.count(amount);
     if (amount >= SPACED_BYTES)
-      this.#spacedUntilMs = this.#grownAtMs + Math.min(MAX_SPACE_MS, this.durationOf(amount) / 2);
+      this.#spacedUntilMs = this.#refilledAtMs + Math.min(MAX_SPACE_MS, this.durationOf(amount) / 2);
     this.#unreported += amount;
-    this.#onNews();
+    this.#onReportDue();
     if (amount < 0) this.#wakeIn(0);
   }
 
@@ -196,11 +196,11 @@ export class RateQueue {
     return { spent, waitedMs: first && Math.floor(this.#clock.nowMs() - first.sinceMs) };
   }
 
-  reported(member: number, { spent, waitedMs }: RateUse): void {
+  receiveReport(member: number, { spent, waitedMs }: RateUse): void {
     const nowMs = this.#clock.nowMs();
     this.#subtract(spent);
-    if (waitedMs === undefined) this.#elsewhere.delete(member);
-    else this.#elsewhere.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_LIFE_MS });
+    if (waitedMs === undefined) this.#remoteWaiters.delete(member);
+    else this.#remoteWaiters.set(member, { sinceMs: nowMs - waitedMs, untilMs: nowMs + REPORT_LIFE_MS });
     this.#wakeIn(0);
   }
 
@@ -211,16 +211,16 @@ export class RateQueue {
   #subtract(amount: number): void {
     const nowMs = this.#clock.nowMs();
     const most = BURST_MS * this.#perMs;
-    const grown = Math.min(most, this.#allowance + (nowMs - this.#grownAtMs) * this.#perMs);
+    const grown = Math.min(most, this.#allowance + (nowMs - this.#refilledAtMs) * this.#perMs);
     this.#allowance = Math.min(most, grown - amount);
-    this.#grownAtMs = nowMs;
+    this.#refilledAtMs = nowMs;
   }
 
   /** Returns the deletion that may overtake next, if other calls wait here or at another member. */
   #overtaker(nowMs: number): Waiter | undefined {
-    const lane = this.#lanes[this.#lanes[2].size > 0 ? 2 : 1];
+    const lane = this.#waitersByPriority[this.#waitersByPriority[2].size > 0 ? 2 : 1];
     const isFlooded =
-      this.#waiters.size > lane.size || this.#elsewhere.values().some(({ untilMs }) => untilMs > nowMs);
+      this.#waiters.size > lane.size || this.#remoteWaiters.values().some(({ untilMs }) => untilMs > nowMs);
     return isFlooded ? lane.values().next().value : undefined;
   }
 
@@ -233,7 +233,7 @@ export class RateQueue {
     if (this.#limit.isDryRun) return 0;
     if (nowMs < this.#spacedUntilMs) return this.#spacedUntilMs - nowMs;
     const slackMs = this.durationOf(amount) > LARGE_CALL_MS ? 0 : OVERTAKING_MS;
-    for (const other of this.#elsewhere.values())
+    for (const other of this.#remoteWaiters.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < sinceMs) return other.untilMs - nowMs;
     if (amount !== null) return 0;
     for (const [waiter, untilMs] of this.#unmeasured) if (untilMs <= nowMs) this.#unmeasured.delete(waiter);
@@ -249,7 +249,7 @@ export class RateQueue {
    */
   #leftToOthersMs(nowMs: number): number {
     let [waiting, lower] = [1, 0];
-    for (const [id, { untilMs }] of this.#elsewhere) {
+    for (const [id, { untilMs }] of this.#remoteWaiters) {
       if (untilMs <= nowMs) continue;
       waiting += 1;
       if (id < this.#id) lower += 1;
@@ -273,9 +273,9 @@ export class RateQueue {
       if (delayMs > 0) return this.#wakeIn(delayMs);
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       if (overtakingMs <= 0)
-        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#elsewhere.size) * this.durationOf(waiter.amount);
+        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#remoteWaiters.size) * this.durationOf(waiter.amount);
       this.#waiters.delete(waiter);
-      this.#lanes[waiter.priority ?? 0].delete(waiter);
+      this.#waitersByPriority[waiter.priority ?? 0].delete(waiter);
       waiter.passed(isFree ? 0 : this.take(waiter));
     }
   }

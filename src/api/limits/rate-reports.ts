@@ -1,7 +1,7 @@
 /** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
@@ -38,7 +38,7 @@ export class RateReports {
     this.#parts = parts;
   }
 
-  tell(uses: readonly NamedUse[]): void {
+  broadcast(uses: readonly NamedUse[]): void {
     if (this.#isClosed) return;
     const { clusterId, id, dialer, others } = this.#parts;
     const message = RPC.frameRequest({ clusterId, from: id, uses } satisfies Outgoing<RatesReport>);
@@ -53,7 +53,7 @@ export class RateReports {
       if (peer.unanswered === MAX_UNANSWERED) continue;
       peer.unanswered += 1;
       const options = { timeoutMs: TIMEOUT_MS, hidesTimeout: true };
-      callUnary(peer.client.grpc, RPC.path, message, options, () => (peer.unanswered -= 1));
+      sendUnaryRequest(peer.client.grpc, RPC.path, message, options, () => (peer.unanswered -= 1));
     }
   }
 
@@ -62,7 +62,7 @@ export class RateReports {
     return async ({ clusterId, from, uses }) => {
       if (clusterId !== this.#parts.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
-      rates.reported(
+      rates.receiveReport(
         from,
         uses.map(({ name, spent, waitedMs }) => ({ name: name.toString("latin1"), spent, waitedMs })),
       );

@@ -7,7 +7,7 @@ export interface Charge extends Pick<Waiter, "amount" | "priority"> {
   readonly queue: RateQueue;
 }
 
-interface Place extends Waiter, Charge {
+interface QueuedCharge extends Waiter, Charge {
   spent: number;
 }
 
@@ -17,17 +17,17 @@ interface ReservationParts {
 }
 
 export class RateReservation {
-  readonly #ahead: Charge[];
+  readonly #remainingCharges: Charge[];
   readonly #parts: ReservationParts;
-  readonly #passed: Place[] = [];
+  readonly #passed: QueuedCharge[] = [];
   /** The dry-run limits that would have delayed the call, and still need its response size for their statistics. */
-  readonly #spared: RateQueue[] = [];
-  #waiting: Place | null = null;
+  readonly #dryRunQueues: RateQueue[] = [];
+  #waiting: QueuedCharge | null = null;
   #answerBytes = 0;
   #isFinished = false;
 
   constructor(charges: Charge[], parts: ReservationParts) {
-    this.#ahead = charges;
+    this.#remainingCharges = charges;
     this.#parts = parts;
   }
 
@@ -37,15 +37,19 @@ export class RateReservation {
   }
 
   /** The number of calls of the same priority in the queue where this call waits. */
-  get crowd(): number {
-    return this.#waiting?.queue.crowdOf(this.#waiting) ?? 0;
+  get queueLength(): number {
+    return this.#waiting?.queue.queueLengthFor(this.#waiting) ?? 0;
   }
 
   /** Returns true if the call may be served now. Otherwise `onPassed` follows, unless the call leaves. */
   enter(onPassed: () => void): boolean {
-    for (let charge = this.#ahead.shift(); charge !== undefined; charge = this.#ahead.shift()) {
+    for (
+      let charge = this.#remainingCharges.shift();
+      charge !== undefined;
+      charge = this.#remainingCharges.shift()
+    ) {
       const { queue, amount, priority } = charge;
-      const place: Place = {
+      const place: QueuedCharge = {
         queue,
         amount,
         priority,
@@ -65,7 +69,7 @@ export class RateReservation {
       }
       this.#parts.tally.reached(queue.limit, queue.rate);
       if (queue.limit.isDryRun) {
-        if (amount === null) this.#spared.push(queue);
+        if (amount === null) this.#dryRunQueues.push(queue);
         else queue.count(amount);
         continue;
       }
@@ -88,14 +92,14 @@ export class RateReservation {
     this.#waiting = null;
     for (const place of this.#passed.splice(0)) {
       place.queue.spend(-place.spent);
-      place.queue.measured(place, 0);
+      place.queue.recordResponseSize(place, 0);
     }
   }
 
   /** Charges for response bytes. A negative count refunds bytes that the client never read. */
-  answered(bytes: number): void {
+  chargeResponseBytes(bytes: number): void {
     this.#answerBytes += bytes;
-    for (const queue of this.#spared) queue.count(bytes);
+    for (const queue of this.#dryRunQueues) queue.count(bytes);
     for (const place of this.#passed) {
       if (place.amount !== null || (this.#answerBytes <= place.spent && !this.#isFinished)) continue;
       place.queue.spend(this.#answerBytes - place.spent);
@@ -106,8 +110,8 @@ export class RateReservation {
   /** Replaces the estimated response size with the actual one, once the call has ended. */
   finish(): void {
     this.#isFinished = true;
-    this.answered(0);
+    this.chargeResponseBytes(0);
     for (const place of this.#passed)
-      if (place.amount === null) place.queue.measured(place, this.#answerBytes);
+      if (place.amount === null) place.queue.recordResponseSize(place, this.#answerBytes);
   }
 }

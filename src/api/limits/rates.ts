@@ -2,7 +2,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
-import { amountOf, type RequestCost, isOfWrites } from "./request-cost.ts";
+import { amountOf, type RequestCost, isWriteRate } from "./request-cost.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import { RateReservation, type Charge } from "./rate-reservation.ts";
 import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
@@ -21,7 +21,7 @@ export interface RatesParts extends QueueMember {
   readonly tell: (uses: readonly NamedUse[]) => void;
 }
 
-interface Rated {
+interface ScopedQueue {
   readonly queue: RateQueue;
   /** The keys under the limit's prefix, or null for a per-user limit. */
   readonly range: KeyRange | null;
@@ -36,7 +36,7 @@ export class Rates {
   isEmpty = true;
   readonly #parts: RatesParts;
   #limits: readonly Limit[] = [];
-  #byName = new Map<ByteString, Rated>();
+  #byName = new Map<ByteString, ScopedQueue>();
   #isReportDue = false;
   #reportedAtMs = -Infinity;
 
@@ -45,7 +45,7 @@ export class Rates {
   }
 
   /** Updates the queues to match the limits that this member has applied. */
-  follow(limits: readonly Limit[]): void {
+  setLimits(limits: readonly Limit[]): void {
     if (limits === this.#limits) return;
     const former = this.#byName;
     this.#limits = limits;
@@ -75,7 +75,7 @@ export class Rates {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
       const amount = amountOf(requestCost, queue.rate, range);
       if (amount !== 0)
-        charges.push({ queue, amount, priority: isOfWrites(queue.rate) ? requestCost.priority : 0 });
+        charges.push({ queue, amount, priority: isWriteRate(queue.rate) ? requestCost.priority : 0 });
     }
     if (charges.length === 0) return null;
     // Queue at the tightest limit first, so that a flood waiting there does not drain limits shared with other clients.
@@ -89,8 +89,8 @@ export class Rates {
   }
 
   /** Takes the report of another member. */
-  reported(member: number, uses: readonly NamedUse[]): void {
-    for (const use of uses) this.#byName.get(use.name)?.queue.reported(member, use);
+  receiveReport(member: number, uses: readonly NamedUse[]): void {
+    for (const use of uses) this.#byName.get(use.name)?.queue.receiveReport(member, use);
   }
 
   #reportSoon(): void {

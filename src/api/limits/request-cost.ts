@@ -3,12 +3,12 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { onlyKeyOf, singleKey, type KeyRange, intersection } from "../../engine/kv/key-range.ts";
 import type { Rate } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import type { Priority } from "./rate-queue.ts";
 
 /** One read or one write. */
-export interface Access {
+export interface ChargedAccess {
   readonly isWrite: boolean;
   /** The keys accessed, or null if there are none, so that only per-user limits apply. */
   readonly range: KeyRange | null;
@@ -18,7 +18,7 @@ export interface Access {
 
 export interface RequestCost {
   /** The accesses of each alternative branch. Only one branch runs, and the most expensive one is charged. */
-  readonly branches: readonly (readonly Access[])[];
+  readonly branches: readonly (readonly ChargedAccess[])[];
   /** The call's priority in the queues of write limits. */
   readonly priority?: Priority;
 }
@@ -35,7 +35,7 @@ export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange
   for (const branch of branches) {
     let sum = 0;
     for (const { isWrite, range, bytes } of branch) {
-      if (isWrite !== isOfWrites(rate) || (within !== null && (range === null || !overlap(range, within))))
+      if (isWrite !== isWriteRate(rate) || (within !== null && (range === null || !overlap(range, within))))
         continue;
       const amount = isOfCalls ? 1 : bytes;
       if (amount === null) return null;
@@ -46,7 +46,7 @@ export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange
   return most;
 }
 
-export function isOfWrites(rate: Rate): boolean {
+export function isWriteRate(rate: Rate): boolean {
   return rate === "writesPerSecond" || rate === "writeBytesPerSecond";
 }
 
@@ -63,19 +63,21 @@ export function requestCostOf(
   if (operation === null) return { branches: [[{ isWrite: true, range: null, bytes: 0 }]] };
   if (isFiltered && operation.kind === "range")
     return {
-      branches: (visible ?? [operation.range]).map((each) => [listing(intersection(each, operation.range))]),
+      branches: (visible ?? [operation.range]).map((each) => [
+        rangeRead(intersection(each, operation.range)),
+      ]),
     };
   const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
   const isDeletion = contains(operation, "delete") && !contains(operation, "put");
   return { branches: branchesOf(operation, store), priority: isOfRange ? 2 : isDeletion ? 1 : 0 };
 }
 
-function contains(operation: Operation, kind: Operation["kind"]): boolean {
+function contains(operation: KvOperation, kind: KvOperation["kind"]): boolean {
   if (operation.kind !== "transaction") return operation.kind === kind;
   return [...operation.success, ...operation.failure].some((each) => contains(each, kind));
 }
 
-function branchesOf(operation: Operation, store: Store): RequestCost["branches"] {
+function branchesOf(operation: KvOperation, store: Store): RequestCost["branches"] {
   if (operation.kind !== "transaction") return [accessesOf(operation, store)];
   const success = operation.success.flatMap((each) => accessesOf(each, store));
   const failure = operation.failure.flatMap((each) => accessesOf(each, store));
@@ -91,7 +93,7 @@ function branchesOf(operation: Operation, store: Store): RequestCost["branches"]
 }
 
 /** Returns an operation's reads and writes, including both branches of a nested transaction. */
-function accessesOf(operation: Operation, store: Store): Access[] {
+function accessesOf(operation: KvOperation, store: Store): ChargedAccess[] {
   if (operation.kind === "transaction")
     return [...operation.success, ...operation.failure].flatMap((each) => accessesOf(each, store));
   if (operation.kind === "put") {
@@ -102,13 +104,13 @@ function accessesOf(operation: Operation, store: Store): Access[] {
   const { range } = operation;
   if (operation.kind === "delete") return [{ isWrite: true, range, bytes: range.start.length }];
   const key = onlyKeyOf(range);
-  if (key === null || operation.revision > 0) return [listing(range)];
+  if (key === null || operation.revision > 0) return [rangeRead(range)];
   if (HEALTH_KEY.test(key) && sizeOf(key, store) === key.length) return [];
   const bytes = operation.keysOnly || operation.countOnly ? key.length : sizeOf(key, store);
   return [{ isWrite: false, range, bytes }];
 }
 
-function listing(range: KeyRange): Access {
+function rangeRead(range: KeyRange): ChargedAccess {
   return { isWrite: false, range, bytes: null };
 }
 

@@ -6,7 +6,7 @@ import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { Quota } from "../../engine/kv/limits.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
-import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
 /** At most this many deleted keys are credited to one write, because scanning more would stall the leader. */
@@ -56,7 +56,7 @@ export function likelyEffect(store: StoreReader, command: Command, possible: Eff
 }
 
 function effectOf(
-  operations: readonly Operation[],
+  operations: readonly KvOperation[],
   effect: Effect = { puts: new Map(), deletes: [], compared: [] },
 ): Effect {
   for (const operation of operations) {

@@ -5,7 +5,7 @@
  * 50.
  */
 import type { Clock, Timer } from "../../base/clock.ts";
-import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
+import { COST, loadOfCall, keyPrefixOfUse, loadByPrefix } from "./call-cost.ts";
 import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";
 import { LoadTables, type LoadWindow } from "./load-tables.ts";
@@ -110,10 +110,10 @@ export class Accounting {
     const rpc = METHODS.get(path);
     if (rpc?.uncounted) return;
     const uses = finished.uses();
-    const load = figuresOf(finished, uses);
+    const load = loadOfCall(finished, uses);
     const example = { method: rpc?.name ?? path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
     tables.addClient(finished.client(), example, load, times);
-    for (const [prefix, share] of shares(load, uses)) tables.prefixes.add(prefix, share, times);
+    for (const [prefix, share] of loadByPrefix(load, uses)) tables.prefixes.add(prefix, share, times);
     if (this.#exactCalls === 0) tables.total.isEstimate = true;
   }
 
@@ -159,7 +159,7 @@ export class Accounting {
         const one = isLagging ? lagging : inStep;
         load.add(one);
         if (seen++ % stride !== 0) continue;
-        key = prefixOf(keyUse("watch", range));
+        key = keyPrefixOfUse(keyUse("watch", range));
         tables.prefixes.add(key, one, stride);
       }
       if (load.watches > 0) tables.addClient(calls.clientOf(call), { method: "Watch", key }, load, 1);

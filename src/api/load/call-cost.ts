@@ -24,7 +24,7 @@ export const COST = {
   watch: 1,
 } as const;
 
-export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): LoadCounters {
+export function loadOfCall(finished: FinishedCall, uses: readonly KeyUse[]): LoadCounters {
   const { kind, call, status, hasFailed } = finished;
   const row = METHODS.get(finished.path);
   const load = new LoadCounters();
@@ -35,10 +35,10 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Load
   }
   if (kind === "events") load.events = 1;
   else load.calls = 1;
-  const lasts = row?.stream === "bidi" || row?.endless === true || row?.untimed === true;
-  if (!lasts) load.timeUs = 1000 * finished.elapsedMs;
+  const isLongLived = row?.stream === "bidi" || row?.endless === true || row?.untimed === true;
+  if (!isLongLived) load.timeUs = 1000 * finished.elapsedMs;
   // Cancellation is the normal end of a stream, so it does not count as an error.
-  if (hasFailed && !(lasts && status === STATUS.cancelled)) load.errors = 1;
+  if (hasFailed && !(isLongLived && status === STATUS.cancelled)) load.errors = 1;
   if (!hasFailed) for (const use of uses) if (use.kind === "write") load.writes += 1;
   if (uses.length === MAX_USES) {
     load.writes *= load.bytesIn / (bytesOf(uses) + 2 * MAX_USES);
@@ -53,12 +53,12 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Load
 }
 
 /** Divides the figures of a call among its operations. A transaction counts as one call in each directory that it uses. */
-export function shares(
+export function loadByPrefix(
   load: LoadCounters,
   uses: readonly KeyUse[],
 ): readonly (readonly [ByteString, LoadCounters])[] {
   const operations = uses.some(isOperation) ? uses.filter(isOperation) : uses;
-  if (operations.length <= 1) return operations.map((use) => [prefixOf(use), load]);
+  if (operations.length <= 1) return operations.map((use) => [keyPrefixOfUse(use), load]);
   const inDirectory = Map.groupBy(operations, directoryOf);
   const writes = operations.filter(({ kind }) => kind === "write").length;
   const reads = operations.length - writes;
@@ -81,12 +81,12 @@ export function shares(
       COST.byteIn * share.bytesIn +
       answerCost * ofAnswer;
     share.isEstimate = load.isEstimate;
-    return [prefixOf(use), share];
+    return [keyPrefixOfUse(use), share];
   });
 }
 
 /** Returns what all keys of the operation begin with. */
-export function prefixOf({ key, rangeEnd }: KeyUse): ByteString {
+export function keyPrefixOfUse({ key, rangeEnd }: KeyUse): ByteString {
   if (rangeEnd === "") return key;
   if (rangeEnd === "\0") return "";
   const length = commonLength(key, rangeEnd);

@@ -13,7 +13,9 @@ import { isSending, whenSent } from "./long-answers.ts";
 import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
 /** Methods that block by design, and are never logged as slow. Status waits for members that are down. */
-const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path);
+const BLOCKING_PATHS = pathsWhere(
+  ({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path,
+);
 /** RangeStream is the only stream that should finish quickly, so it too can be logged as slow. */
 const RANGE_STREAM = RPC.KV.RangeStream.path;
 
@@ -28,7 +30,7 @@ export function callLog(
   const leastMs = isDebug ? 0 : Math.min(callMs, applyMs);
 
   /** Logs a call if it was slow or debug logging is on. `describe` is called synchronously or not at all. */
-  const judge = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
+  const logCall = (times: Times, mayBeSlow: boolean, hasKeys: boolean, describe: () => LogFields): void => {
     const { tookMs, limitMs = 0, storeMs = 0 } = times;
     const fields = (): LogFields => ({ ...describe(), ...rounded(times) });
     const isSlow = mayBeSlow && (tookMs - limitMs >= callMs || (hasKeys && storeMs >= applyMs));
@@ -42,16 +44,16 @@ export function callLog(
     if (kind === "request")
       return isDebug ? log.debug("request on a stream", descriptionOf(finished)) : undefined;
     const { path } = finished;
-    const mayBeSlow = (call.isUnary && !WAITING.has(path)) || path === RANGE_STREAM;
+    const mayBeSlow = (call.isUnary && !BLOCKING_PATHS.has(path)) || path === RANGE_STREAM;
     if (!mayBeSlow && !isDebug) return;
     const endMs = clock.nowMs();
     const times = timesOf(call.record, elapsedMs, endMs);
     const hasKeys = finished.uses().length > 0;
-    if (!isLong) return judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
+    if (!isLong) return logCall(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
     const description = descriptionOf(finished);
     whenSent(call, () => {
       const sendMs = clock.nowMs() - endMs;
-      judge({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
+      logCall({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
     });
   };
 

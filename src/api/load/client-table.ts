@@ -1,20 +1,20 @@
 /** Load by client, in bounded memory. When the table is full, the light clients are dropped, so figures can only be too low. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
-import { LoadCounters, heaviest } from "./load-counters.ts";
-import type { Client } from "./finished-calls.ts";
-import { detached } from "./prefix-table.ts";
+import { LoadCounters, costliestRows } from "./load-counters.ts";
+import type { CallingClient } from "./finished-calls.ts";
+import { copyString } from "./prefix-table.ts";
 
 const MAX_ROWS = 1024;
 const MAX_NAME_BYTES = 96;
 
 /** A representative call of a client. */
-export interface Example {
+export interface SampleCall {
   readonly method: string;
   readonly key: ByteString;
 }
 
-export interface ClientRow extends Client {
+export interface ClientRow extends CallingClient {
   readonly load: LoadCounters;
   method: string;
   key: ByteString;
@@ -29,7 +29,7 @@ export class ClientTable {
   /** The row of the last call. The next one is often from the same client, and comparing is quicker than building a name. */
   #last: ClientRow | null = null;
 
-  add(client: Client, example: Example, load: LoadFigures, times = 1): void {
+  add(client: CallingClient, example: SampleCall, load: LoadFigures, times = 1): void {
     const row = this.#last !== null && isSame(this.#last, client) ? this.#last : this.#rowOf(client);
     this.#last = row;
     row.load.add(load, times);
@@ -37,15 +37,15 @@ export class ClientTable {
     if (row.lead > 0) return;
     row.lead = -row.lead;
     row.method = example.method;
-    row.key = cut(example.key);
+    row.key = truncateName(example.key);
   }
 
-  #rowOf(client: Client): ClientRow {
+  #rowOf(client: CallingClient): ClientRow {
     const known = this.#rows.get(nameOf(client));
     if (known !== undefined) return known;
     if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
     const { address, port } = client;
-    const user = detached(cut(client.user));
+    const user = copyString(truncateName(client.user));
     const row = { address, port, user, load: new LoadCounters(), method: "", key: "", lead: 0 };
     this.#rows.set(nameOf(row), row);
     return row;
@@ -62,20 +62,20 @@ export class ClientTable {
 
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
-    this.#rows = new Map(heaviest(this.rows(), count).map((row) => [nameOf(row), row]));
+    this.#rows = new Map(costliestRows(this.rows(), count).map((row) => [nameOf(row), row]));
     this.#last = null;
     this.isEstimate = true;
   }
 }
 
-function isSame(one: Client, other: Client): boolean {
+function isSame(one: CallingClient, other: CallingClient): boolean {
   return one.port === other.port && one.address === other.address && one.user === other.user;
 }
 
-function nameOf({ address, port, user }: Client): string {
+function nameOf({ address, port, user }: CallingClient): string {
   return `${address} ${port} ${user.slice(0, MAX_NAME_BYTES)}`;
 }
 
-function cut(text: ByteString): ByteString {
-  return text.length <= MAX_NAME_BYTES ? text : detached(text.slice(0, MAX_NAME_BYTES));
+function truncateName(text: ByteString): ByteString {
+  return text.length <= MAX_NAME_BYTES ? text : copyString(text.slice(0, MAX_NAME_BYTES));
 }

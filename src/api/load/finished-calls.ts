@@ -1,6 +1,6 @@
 /** Publishes finished client calls to their listeners: load accounting and the call log. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Guard } from "../../auth/guard.ts";
+import type { AuthGuard } from "../../auth/guard.ts";
 import { identityOf, type CallOrigin } from "../../auth/identity.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -8,7 +8,7 @@ import { STATUS } from "../../net/grpc/status.ts";
 import { keyUsesOf, type KeyUse, keyUse } from "./key-uses.ts";
 
 /** The origin of a call. Behind a frontend or the JSON gateway, it is the original client. */
-export interface Client {
+export interface CallingClient {
   /** The IP address. */
   readonly address: string;
   /** The client's TCP port, or 0 if unknown. */
@@ -38,7 +38,7 @@ export interface FinishedCall {
   readonly elapsedMs: number;
   readonly bytesIn: number;
   readonly bytesOut: number;
-  client(): Client;
+  client(): CallingClient;
   /** The operations with their keys, never values. Empty for a call without keys. */
   uses(): readonly KeyUse[];
 }
@@ -57,11 +57,11 @@ const NO_USES: readonly KeyUse[] = [];
 
 export class FinishedCalls {
   readonly watchStreams = new Set<OpenWatches>();
-  readonly #guard: Pick<Guard, "authenticator">;
+  readonly #guard: Pick<AuthGuard, "authenticator">;
   readonly #listeners: CallListener[] = [];
-  #finished: Description | null = null;
+  #finished: ReusableFinishedCall | null = null;
 
-  constructor(guard: Pick<Guard, "authenticator">) {
+  constructor(guard: Pick<AuthGuard, "authenticator">) {
     this.#guard = guard;
   }
 
@@ -92,7 +92,7 @@ export class FinishedCalls {
     for (const listener of this.#listeners) listener(finished);
   }
 
-  clientOf(call: CallOrigin): Client {
+  clientOf(call: CallOrigin): CallingClient {
     const { authenticator } = this.#guard;
     const checked = identityOf(call);
     const identity = checked.kind === "anonymous" ? authenticator.provenIdentityOf(call) : checked;
@@ -109,8 +109,8 @@ export class FinishedCalls {
     bytesIn: number,
     bytesOut: number,
     range: KeyRange | null,
-  ): Description {
-    const finished = (this.#finished ??= new Description(this, call));
+  ): ReusableFinishedCall {
+    const finished = (this.#finished ??= new ReusableFinishedCall(this, call));
     finished.kind = kind;
     finished.call = call;
     finished.knownPath = null;
@@ -123,7 +123,7 @@ export class FinishedCalls {
   }
 }
 
-class Description implements FinishedCall {
+class ReusableFinishedCall implements FinishedCall {
   kind: FinishedCall["kind"] = "call";
   call: ServerCall;
   knownPath: string | null = null;
@@ -147,7 +147,7 @@ class Description implements FinishedCall {
     return this.status !== STATUS.ok || this.call.record.replyError !== null;
   }
 
-  client(): Client {
+  client(): CallingClient {
     return this.#calls.clientOf(this.call);
   }
 

@@ -3,7 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
 import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
-import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import { type Decoder, decoderOf, keysOfRequest } from "../calls/request.ts";
@@ -49,7 +49,7 @@ export function keyUsesOf(path: string, call: Pick<ServerCall, "record">): reado
   return name === undefined ? uses : uses.map(({ kind }) => keyUse(kind, singleKey(name)));
 }
 
-function addUses(uses: KeyUse[], operation: Operation): void {
+function addUses(uses: KeyUse[], operation: KvOperation): void {
   if (uses.length >= MAX_USES) return;
   if (operation.kind === "put") uses.push(keyUse("write", singleKey(operation.key), operation.value?.length));
   else if (operation.kind !== "transaction")
@@ -65,11 +65,11 @@ export function keyUse(kind: KeyUse["kind"], range: KeyRange, valueBytes: number
   const { start, end } = range;
   const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0") : "";
   const bytes = start.length + rangeEnd.length + valueBytes + FRAMING_BYTES;
-  return { kind, key: beginning(start), rangeEnd: beginning(rangeEnd), bytes };
+  return { kind, key: truncateKey(start), rangeEnd: truncateKey(rangeEnd), bytes };
 }
 
 /** Truncates a key by copying, because a slice would keep the whole key in memory. */
-function beginning(key: ByteString): ByteString {
+function truncateKey(key: ByteString): ByteString {
   return key.length <= MAX_KEY_BYTES
     ? key
     : Buffer.from(key.slice(0, MAX_KEY_BYTES), "latin1").toString("latin1");

@@ -31,12 +31,12 @@ export class LoadCounters implements LoadFigures {
   }
 }
 
-export function sumOf(rows: readonly { readonly load: LoadFigures }[]): LoadCounters {
+export function totalLoadOf(rows: readonly { readonly load: LoadFigures }[]): LoadCounters {
   return rows.reduce((sum, { load }) => sum.add(load), new LoadCounters());
 }
 
 /** Returns whole numbers, as the wire needs them. */
-export function rounded(load: LoadFigures, isEstimate: boolean): LoadFigures {
+export function roundLoad(load: LoadFigures, isEstimate: boolean): LoadFigures {
   return {
     cost: Math.round(load.cost),
     calls: Math.round(load.calls),
@@ -53,7 +53,10 @@ export function rounded(load: LoadFigures, isEstimate: boolean): LoadFigures {
 }
 
 /** Returns the rows with the highest cost, in that order. Lagging watches cost little, so their rows may take a quarter of the places. */
-export function heaviest<R extends { readonly load: LoadFigures }>(rows: readonly R[], limit: number): R[] {
+export function costliestRows<R extends { readonly load: LoadFigures }>(
+  rows: readonly R[],
+  limit: number,
+): R[] {
   const sorted = rows.toSorted((a, b) => b.load.cost - a.load.cost);
   const lagging = new Set(sorted.filter(({ load }) => load.laggingWatches > 0).slice(0, limit >> 2));
   let free = limit - lagging.size;

@@ -7,7 +7,7 @@ import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
 import type { Handlers } from "../rpc-server.ts";
 import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
 import { KEPT_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
@@ -20,7 +20,7 @@ type Names = readonly { readonly id: MemberId; readonly name: string }[];
 
 /** The load data of the member that serves the call. */
 export interface OwnLoad {
-  readonly identity: Pick<Identity, "clusterId" | "serverId">;
+  readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
   /** The member's load accounting, or null if it is disabled. */
   readonly accounting: Pick<Accounting, "read"> | null;
   readonly series: Pick<SeriesRecorder, "read" | "minutes">;
@@ -32,8 +32,8 @@ export interface OwnLoad {
 export function loadService(current: CurrentCluster, own: OwnLoad | null): Handlers<"Load"> {
   return {
     Top: async (args, call) => {
-      const seconds = within(args.seconds, MAX_SECONDS, "seconds") || DEFAULT_SECONDS;
-      const limit = within(args.limit, MAX_ROWS, "limit") || DEFAULT_ROWS;
+      const seconds = requireInRange(args.seconds, MAX_SECONDS, "seconds") || DEFAULT_SECONDS;
+      const limit = requireInRange(args.limit, MAX_ROWS, "limit") || DEFAULT_ROWS;
       const atMs = args.atMs === undefined ? undefined : startOf(args.atMs, MINUTE_MS);
       const request = {
         current,
@@ -44,16 +44,19 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
         own: own && { identity: own.identity, read: (): TopReply => ownTables(own, seconds, atMs) },
       } as const;
       return askMembers(request, (all) => {
-        const answers = all.map((answer) => onlyAt(atMs, answer));
+        const answers = all.map((answer) => requireTime(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
           const reasons = answers.map(({ id, error }) => `${memberName(own?.names() ?? [], id)}: ${error}`);
           throw new RaftKvError("failedPrecondition", `no member has told its load: ${reasons.join("; ")}`);
         }
-        return { ...addedUp(answers, limit, own?.names() ?? []), ...(atMs !== undefined && { atMs }) };
+        return {
+          ...mergeTopReplies(answers, limit, own?.names() ?? []),
+          ...(atMs !== undefined && { atMs }),
+        };
       });
     },
     Series: async (args, call) => {
-      const rangeMs = 1000 * within(args.seconds, KEPT_MS / 1000, "seconds") || RECENT_MS;
+      const rangeMs = 1000 * requireInRange(args.seconds, KEPT_MS / 1000, "seconds") || RECENT_MS;
       const request = {
         current,
         call,
@@ -68,12 +71,12 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
 }
 
 /** Turns a reply for the wrong time into an error. Release 0.3 ignores `atMs` and returns its current load. */
-function onlyAt(atMs: number | undefined, answer: MemberAnswer<TopReply>): MemberAnswer<TopReply> {
+function requireTime(atMs: number | undefined, answer: MemberAnswer<TopReply>): MemberAnswer<TopReply> {
   if (answer.reply === null || answer.reply.atMs === atMs) return answer;
   return { ...answer, reply: null, error: "its release is too old to record its load: upgrade it" };
 }
 
-function addedUp(answers: readonly MemberAnswer<TopReply>[], limit: number, known: Names): TopReply {
+function mergeTopReplies(answers: readonly MemberAnswer<TopReply>[], limit: number, known: Names): TopReply {
   const replies = answers.flatMap(({ reply }) => reply ?? []);
   const tables = new LoadTables();
   for (const reply of replies) tables.addRaw(reply);
@@ -124,7 +127,7 @@ function nameOf(id: MemberId, names: Names): string {
   return names.find((each) => each.id === id && each.name !== "")?.name ?? "";
 }
 
-function within(value: number, max: number, name: string): number {
+function requireInRange(value: number, max: number, name: string): number {
   if (value >= 0 && value <= max) return value;
   throw new RaftKvError("invalidArgument", `${name} must be from 1 to ${max}, not ${value}`);
 }

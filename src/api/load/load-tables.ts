@@ -1,13 +1,13 @@
 /** The load during a period, by client, host and prefix. Tables are summed both across seconds and across members. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
-import { ClientTable, type Example } from "./client-table.ts";
-import { LoadCounters, heaviest, rounded } from "./load-counters.ts";
-import type { Client } from "./finished-calls.ts";
+import { ClientTable, type SampleCall } from "./client-table.ts";
+import { LoadCounters, costliestRows, roundLoad } from "./load-counters.ts";
+import type { CallingClient } from "./finished-calls.ts";
 import { PrefixTable } from "./prefix-table.ts";
 import { usefulPrefixes } from "./useful-prefixes.ts";
 
-export type Tables = Pick<TopReply, "total" | "clients" | "hosts" | "prefixes">;
+export type WireLoadTables = Pick<TopReply, "total" | "clients" | "hosts" | "prefixes">;
 
 export interface LoadWindow {
   readonly windowMs: number;
@@ -24,7 +24,7 @@ export class LoadTables {
   readonly hosts = new ClientTable();
   readonly prefixes = new PrefixTable();
 
-  addClient(client: Client, example: Example, load: LoadCounters, times: number): void {
+  addClient(client: CallingClient, example: SampleCall, load: LoadCounters, times: number): void {
     this.total.add(load, times);
     this.clients.add(client, example, load, times);
     this.hosts.add({ address: client.address, port: 0, user: client.user }, example, load, times);
@@ -38,7 +38,7 @@ export class LoadTables {
   }
 
   /** Adds what `raw` has returned at some member. */
-  addRaw(tables: Tables): void {
+  addRaw(tables: WireLoadTables): void {
     this.total.add(tables.total);
     for (const name of ["clients", "hosts"] as const) {
       for (const { address, port, user, method, key, load } of tables[name]) {
@@ -60,7 +60,7 @@ export class LoadTables {
   }
 
   /** Returns the tables for adding up. The rows of prefixes do not overlap. */
-  raw(): Tables {
+  raw(): WireLoadTables {
     this.shrink(SENT_ROWS);
     const rows = this.prefixes
       .rows()
@@ -69,30 +69,30 @@ export class LoadTables {
   }
 
   /** Returns the top `limit` rows of each table for display, with keys grouped into meaningful prefixes. */
-  ranked(limit: number): Tables {
+  ranked(limit: number): WireLoadTables {
     const tables = this.#tables(usefulPrefixes(this.prefixes.rows()), limit);
     // The catch-all row comes last, because it does not identify a source of load.
-    return { ...tables, prefixes: tables.prefixes.toSorted((a, b) => isOthers(a) - isOthers(b)) };
+    return { ...tables, prefixes: tables.prefixes.toSorted((a, b) => catchAllRank(a) - catchAllRank(b)) };
   }
 
-  #tables(prefixes: ReturnType<typeof usefulPrefixes>, limit: number): Tables {
+  #tables(prefixes: ReturnType<typeof usefulPrefixes>, limit: number): WireLoadTables {
     const { isEstimate } = this.total;
     const clientsOf = (table: ClientTable): readonly ClientLoad[] =>
-      heaviest(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({
+      costliestRows(table.rows(), limit).map(({ address, port, user, method, key, load }) => ({
         address,
         port,
         user: bytesOf(user).toString(),
-        load: rounded(load, isEstimate || table.isEstimate),
+        load: roundLoad(load, isEstimate || table.isEstimate),
         method,
         key: bytesOf(key),
       }));
     return {
-      total: rounded(this.total, isEstimate),
+      total: roundLoad(this.total, isEstimate),
       clients: clientsOf(this.clients),
       hosts: clientsOf(this.hosts),
-      prefixes: heaviest(prefixes, limit).map(({ prefix, load, isRest, isNested }): PrefixLoad => ({
+      prefixes: costliestRows(prefixes, limit).map(({ prefix, load, isRest, isNested }): PrefixLoad => ({
         prefix: bytesOf(prefix),
-        load: rounded(load, isEstimate || this.prefixes.isEstimate),
+        load: roundLoad(load, isEstimate || this.prefixes.isEstimate),
         isRest,
         isNested,
       })),
@@ -100,7 +100,7 @@ export class LoadTables {
   }
 }
 
-function isOthers({ prefix, isRest }: PrefixLoad): number {
+function catchAllRank({ prefix, isRest }: PrefixLoad): number {
   return Number(isRest && prefix.length === 0);
 }
 

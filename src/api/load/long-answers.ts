@@ -8,7 +8,7 @@ import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.
 const sending = new WeakMap<ServerCall, (() => void) | null>();
 
 /** Wraps `message` so that its completion is tracked. The call must send the returned message. */
-export function followed(call: ServerCall, message: LongMessage): LongMessage {
+export function trackSending(call: ServerCall, message: LongMessage): LongMessage {
   sending.set(call, null);
   const release = (): void => {
     const listener = sending.get(call);

@@ -1,7 +1,7 @@
 /** Load by key, in bounded memory. When the table is full, light keys are folded into the prefix that they share, so no load is lost. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
-import { LoadCounters, sumOf } from "./load-counters.ts";
+import { LoadCounters, totalLoadOf } from "./load-counters.ts";
 
 const MAX_ROWS = 1024;
 const ROWS_AFTER_FOLDING = 256;
@@ -22,7 +22,7 @@ export class PrefixTable {
     let row = this.#rows.get(cut);
     if (row === undefined) {
       if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_FOLDING);
-      row = this.#rows.get(cut) ?? { prefix: cut === key ? key : detached(cut), load: new LoadCounters() };
+      row = this.#rows.get(cut) ?? { prefix: cut === key ? key : copyString(cut), load: new LoadCounters() };
       this.#rows.set(row.prefix, row);
     }
     row.load.add(load, times);
@@ -42,7 +42,7 @@ export class PrefixTable {
   shrink(count: number): void {
     if (this.#rows.size <= count) return;
     const rows = this.rows();
-    const least = Math.max(Number.MIN_VALUE, sumOf(rows).cost / count);
+    const least = Math.max(Number.MIN_VALUE, totalLoadOf(rows).cost / count);
     const kept = new Map<ByteString, PrefixRow>();
     /** Returns the load of these rows that is too light to be kept. */
     const fold = (start: number, end: number): PrefixRow | null => {
@@ -77,6 +77,6 @@ export function commonLength(a: ByteString, b: ByteString): number {
 }
 
 /** Returns a copy. A slice would keep the whole of a long key in memory. */
-export function detached(text: ByteString): ByteString {
+export function copyString(text: ByteString): ByteString {
   return Buffer.from(text, "latin1").toString("latin1");
 }

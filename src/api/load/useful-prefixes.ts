@@ -3,7 +3,7 @@
  * are words, not ids. Further down, only a part that has much of the load gets a row, beside the one that includes it.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { sumOf } from "./load-counters.ts";
+import { totalLoadOf } from "./load-counters.ts";
 import { commonLength, type PrefixRow } from "./prefix-table.ts";
 
 export interface UsefulPrefix extends PrefixRow {
@@ -17,10 +17,10 @@ interface Group extends PrefixRow {
 
 /** With more sibling prefixes than this, only those with at least 1% of the total load get a row. */
 const FEW_SIBLINGS = 40;
-const NOTICEABLE = 0.01;
+const MIN_SIBLING_SHARE = 0.01;
 /** The minimum shares that a nested row must have of its parent's load and of the total load. */
-const BUSY_IN_PARENT = 0.25;
-const BUSY_IN_ALL = 0.05;
+const MIN_SHARE_OF_PARENT = 0.25;
+const MIN_SHARE_OF_TOTAL = 0.05;
 /** A prefix without separators grows as long as it keeps this share of its load. */
 const NEARLY_ALL = 0.9;
 
@@ -31,7 +31,7 @@ export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefi
   const root = groupOf("", rows);
   const found: UsefulPrefix[] = [];
   const addBusyParts = (children: readonly Group[], parentCost: number): void => {
-    const least = Math.max(BUSY_IN_PARENT * parentCost, BUSY_IN_ALL * root.load.cost);
+    const least = Math.max(MIN_SHARE_OF_PARENT * parentCost, MIN_SHARE_OF_TOTAL * root.load.cost);
     for (const child of children.filter(({ load }) => load.cost >= least)) {
       const parts = childrenOf(child);
       // Skip a prefix if a longer, more specific one has nearly all of its load.
@@ -47,11 +47,11 @@ export function usefulPrefixes(rows: readonly PrefixRow[]): readonly UsefulPrefi
       !/\d\d|\d.$|^\d/.test(prefix.slice(group.prefix.length));
     const candidates = depth === 0 ? children : children.filter((child) => depth === 1 && isKind(child));
     const own = candidates.filter(
-      ({ load }) => candidates.length <= FEW_SIBLINGS || load.cost >= NOTICEABLE * root.load.cost,
+      ({ load }) => candidates.length <= FEW_SIBLINGS || load.cost >= MIN_SIBLING_SHARE * root.load.cost,
     );
     const taken = new Set(own.flatMap((child) => child.rows));
     const rest = group.rows.filter((row) => !taken.has(row));
-    const load = sumOf(rest);
+    const load = totalLoadOf(rest);
     if (rest.length > 0) found.push({ prefix: group.prefix, load, isRest: own.length > 0, isNested: false });
     for (const child of own) visit(child, depth + 1);
     addBusyParts(
@@ -68,7 +68,7 @@ function hasSlash({ prefix }: PrefixRow): boolean {
 }
 
 function groupOf(prefix: ByteString, rows: readonly PrefixRow[]): Group {
-  return { prefix, rows, load: sumOf(rows) };
+  return { prefix, rows, load: totalLoadOf(rows) };
 }
 
 /** Returns the directories and keys one level down. Each has a longer prefix than `group`. */
@@ -108,11 +108,11 @@ function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): read
 
 /** Returns the longest prefix that covers nearly all of the rows' load. */
 function stemOf(rows: readonly PrefixRow[]): ByteString {
-  const least = NEARLY_ALL * sumOf(rows).cost;
+  const least = NEARLY_ALL * totalLoadOf(rows).cost;
   for (let most = rows; ;) {
     const first = most[0]?.prefix ?? "";
     const length = commonLength(first, most.at(-1)?.prefix ?? "");
-    const next = byByteAt(most, length).find((same) => sumOf(same).cost >= least);
+    const next = byByteAt(most, length).find((same) => totalLoadOf(same).cost >= least);
     if (next === undefined) return first.slice(0, length);
     most = next;
   }

@@ -54,7 +54,7 @@ export interface CallTotals extends Readonly<Record<"calls" | "reads" | "writes"
   readonly latency: Histogram;
 }
 
-interface Calls {
+interface MethodCounters {
   readonly labels: Readonly<Record<string, string>>;
   readonly untimed: boolean;
   started: number;
@@ -71,7 +71,7 @@ interface Calls {
   readonly peerMethod: string | null;
 }
 
-const isTimed = ({ untimed }: Calls): boolean => !untimed;
+const isTimed = ({ untimed }: MethodCounters): boolean => !untimed;
 
 function isPoll({ uncounted, isNative, rights }: Declaration): boolean {
   return uncounted === true || (isNative && rights === "open");
@@ -98,7 +98,7 @@ export class CallMetrics {
   finished: Pick<FinishedCalls, "ended"> | null = null;
   readonly #peerTrafficOf: ((method: string) => Traffic) | undefined;
   readonly #clientTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
-  readonly #byPath = new Map<string, Calls>();
+  readonly #byPath = new Map<string, MethodCounters>();
   readonly #nowMs: () => number;
 
   /** `peerTrafficOf` returns the byte counters for a method that peers call. */
@@ -138,13 +138,13 @@ export class CallMetrics {
     for (const [path, { succeeded, failed, errorReplies, ended, peerMethod }] of this.#byPath) {
       const method = METHODS.get(path);
       if (method === undefined || peerMethod !== null || isPoll(method)) continue;
-      const lasts = method.stream !== undefined || method.untimed === true;
+      const isLongLived = method.stream !== undefined || method.untimed === true;
       totals.calls += succeeded.count + failed.count;
       // Cancellation is the normal end of a stream, so it does not count as an error.
-      totals.errors += failed.count + errorReplies - (lasts ? (ended.get(STATUS.cancelled) ?? 0) : 0);
+      totals.errors += failed.count + errorReplies - (isLongLived ? (ended.get(STATUS.cancelled) ?? 0) : 0);
       if (method.format.keys === undefined) continue;
       totals[isWrite(method) ? "writes" : "reads"] += succeeded.count - errorReplies;
-      if (!lasts) timed.push(succeeded, failed);
+      if (!isLongLived) timed.push(succeeded, failed);
     }
     return { ...totals, latency: Histogram.sum(timed) };
   }
@@ -197,7 +197,7 @@ export class CallMetrics {
     ];
   }
 
-  #sumByKind(countOf: (calls: Calls) => number): readonly Sample<number>[] {
+  #sumByKind(countOf: (calls: MethodCounters) => number): readonly Sample<number>[] {
     return CALL_KINDS.map((kind) => {
       const ofKind = this.#byPath.entries().filter(([path]) => kindOf(path) === kind);
       return [{ kind }, ofKind.reduce((sum, [, calls]) => sum + countOf(calls), 0)];
@@ -205,13 +205,14 @@ export class CallMetrics {
   }
 
   /** Returns the etcd_* metrics that are derived from the call counters. */
-  #etcdMetrics(all: readonly Calls[]): readonly Metric[] {
-    const of = (method: string): Calls | undefined =>
+  #etcdMetrics(all: readonly MethodCounters[]): readonly Metric[] {
+    const of = (method: string): MethodCounters | undefined =>
       all.find(({ labels }) => labels["grpc_method"] === method);
     const duration = (name: string, method: string): Metric =>
       histogram(name, `How long ${method} takes.`, of(method)?.succeeded ?? new Histogram());
     const unary = all.filter(({ labels }) => labels["grpc_type"] === "unary");
-    const started = (calls: readonly Calls[]): number => calls.reduce((sum, each) => sum + each.started, 0);
+    const started = (calls: readonly MethodCounters[]): number =>
+      calls.reduce((sum, each) => sum + each.started, 0);
     const durations = unary.filter(isTimed).flatMap(({ labels, succeeded, failed }) => {
       const type = labels["grpc_method"] === "Compact" ? "Compaction" : (labels["grpc_method"] ?? "");
       return [succeeded, failed].map(
@@ -252,7 +253,7 @@ export class CallMetrics {
     ];
   }
 
-  #callsOf(path: string): Calls {
+  #callsOf(path: string): MethodCounters {
     let calls = this.#byPath.get(path);
     if (calls === undefined) {
       const [, service = "", method = ""] = path.split("/");

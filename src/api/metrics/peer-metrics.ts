@@ -116,7 +116,7 @@ export class PeerMetrics {
   }
 
   /** Wraps a transport to record round-trip times and failures. */
-  measured(transport: Transport): Transport {
+  instrument(transport: Transport): Transport {
     return {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
@@ -132,7 +132,7 @@ export class PeerMetrics {
             peer.failures += 1;
             if (peer.isActive) peer.disconnections += 1;
             peer.sent.end(false);
-          } else if (isHeartbeat(request)) this.#timed(to, peer, this.#nowMs() - startMs);
+          } else if (isHeartbeat(request)) this.#recordRoundTrip(to, peer, this.#nowMs() - startMs);
           peer.isActive = reply !== null;
           settle(reply);
         });
@@ -140,7 +140,7 @@ export class PeerMetrics {
     };
   }
 
-  #timed(to: MemberId, peer: Peer, roundTripMs: number): void {
+  #recordRoundTrip(to: MemberId, peer: Peer, roundTripMs: number): void {
     peer.roundTrips.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
     peer.slowRoundTrips = roundTripMs > SLOW_ROUND_TRIP_MS ? peer.slowRoundTrips + 1 : 0;

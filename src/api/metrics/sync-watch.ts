@@ -12,7 +12,7 @@ const VERY_SLOW_MS = 1000;
 /** An fsync counts as slow above this: ten times what a rotating disk needs. */
 const SLOW_MS = 100;
 /** The number of recent log fsyncs from which the disk is judged. */
-const JUDGED = 10;
+const RECENT_SYNC_COUNT = 10;
 /** Slow fsyncs expire after this time, because an idle member makes no new ones to replace them. */
 const FORGOTTEN_AFTER_MS = 300_000;
 
@@ -20,7 +20,7 @@ export class SyncWatch {
   readonly #slowLog: SlowLog;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A ring buffer of the latest log fsync durations. */
-  readonly #durationsMs = new Float64Array(JUDGED);
+  readonly #durationsMs = new Float64Array(RECENT_SYNC_COUNT);
   #next = 0;
   #lastSlowAtMs = -Infinity;
 
@@ -34,9 +34,9 @@ export class SyncWatch {
 
   /** The longest of the last fsyncs of the log, if half of them were slow or two very slow. Otherwise null: one may be a pause of the process. */
   get slowMs(): number | null {
-    if (this.#isForgotten()) return null;
+    if (this.#haveSamplesExpired()) return null;
     const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;
-    const isSlow = countAbove(SLOW_MS) >= JUDGED / 2 || countAbove(VERY_SLOW_MS) >= 2;
+    const isSlow = countAbove(SLOW_MS) >= RECENT_SYNC_COUNT / 2 || countAbove(VERY_SLOW_MS) >= 2;
     return isSlow ? Math.round(Math.max(...this.#durationsMs)) : null;
   }
 
@@ -45,7 +45,7 @@ export class SyncWatch {
   }
 
   /** Returns a meter for the file at `path` that also passes everything on to `meter`. */
-  watching(path: string, meter: FileMeter): FileMeter {
+  wrapMeter(path: string, meter: FileMeter): FileMeter {
     const file = basename(path);
     const isLog = isLogFile(file);
     return {
@@ -61,14 +61,14 @@ export class SyncWatch {
 
   #record(durationMs: number): void {
     if (durationMs > SLOW_MS) {
-      if (this.#isForgotten()) this.#durationsMs.fill(0);
+      if (this.#haveSamplesExpired()) this.#durationsMs.fill(0);
       this.#lastSlowAtMs = this.#clock.nowMs();
     }
     this.#durationsMs[this.#next] = durationMs;
-    this.#next = (this.#next + 1) % JUDGED;
+    this.#next = (this.#next + 1) % RECENT_SYNC_COUNT;
   }
 
-  #isForgotten(): boolean {
+  #haveSamplesExpired(): boolean {
     return this.#clock.nowMs() - this.#lastSlowAtMs > FORGOTTEN_AFTER_MS;
   }
 }

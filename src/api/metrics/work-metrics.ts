@@ -10,7 +10,7 @@ import {
   type Metric,
 } from "../../base/observability/metrics.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { NodeMeter } from "../../engine/node/node-parts.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile, isValueFile } from "../../engine/storage/server-files.ts";
@@ -80,7 +80,7 @@ export class WorkMetrics implements NodeMeter {
     this.#applyingSinceMs = monotonicMs();
   }
 
-  applied(command: Command, result: CommandResult): void {
+  applied(command: Command, result: ApplyResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
     const durations = result.kind === "refused" ? this.#refused : this.#applied;
     const operation = declarationOf(command).label(command);

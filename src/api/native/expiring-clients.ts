@@ -1,6 +1,6 @@
 /** Lists the clients whose certificates expire soon. This is separate from Status, which needs no authentication. */
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
 import { commonNameOf } from "../../net/grpc/tls/tls-admission.ts";
 import { clientsExpiringWithin } from "../../net/grpc/tls/tls-clients.ts";
@@ -13,7 +13,7 @@ const MAX_CLIENTS = 10;
 /** `identity` is null at a frontend. */
 export function expiringClientsHandler(
   current: CurrentCluster,
-  identity: Pick<Identity, "clusterId" | "serverId"> | null,
+  identity: Pick<ServerIdentity, "clusterId" | "serverId"> | null,
 ): Handlers<"FrontEnd">["ExpiringClients"] {
   const own = identity && { identity, read: ownClients };
   const method = ["FrontEnd", "ExpiringClients"] as const;

@@ -1,6 +1,6 @@
 /** The service History of raft.proto. Like etcd's services, it fails with gRPC statuses. */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
-import { momentOf } from "../../engine/kv/history/moment.ts";
+import { resolveRevisionTime } from "../../engine/kv/history/moment.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { inSteps } from "../etcd/long-range.ts";
@@ -15,18 +15,22 @@ const CLOCK_SLACK_MS = 1000;
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
   const { machine, rights } = context;
   return [
-    served(context, RPC.History.Changes, (query, call) =>
-      changesPage(machine.store, query, rights.sightOf(call, query.range)),
+    serveStoreQuery(context, RPC.History.Changes, (query, call) =>
+      changesPage(machine.store, query, rights.historyVisibilityOf(call, query.range)),
     ),
-    served(context, RPC.History.Moment, function* (query) {
-      const moment = yield* momentOf(machine.store, query, (timeOfDay?.() ?? Infinity) + CLOCK_SLACK_MS);
+    serveStoreQuery(context, RPC.History.Moment, function* (query) {
+      const moment = yield* resolveRevisionTime(
+        machine.store,
+        query,
+        (timeOfDay?.() ?? Infinity) + CLOCK_SLACK_MS,
+      );
       return "timeMs" in query && timeOfDay !== undefined ? { ...moment, clockMs: timeOfDay() } : moment;
     }),
   ];
 }
 
 /** Returns a method that answers from the latest state of the store, in steps. */
-export function served<Query>(
+export function serveStoreQuery<Query>(
   context: EtcdContext,
   rpc: Declaration<Query>,
   find: (query: Query, call: ServerCall) => Steps<object>,

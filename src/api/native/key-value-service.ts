@@ -20,10 +20,10 @@ import type {
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../health/problems.ts";
-import { reading, type Rights } from "../../auth/rights.ts";
+import { readPermissionsFor, type Authorizer } from "../../auth/rights.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import { untilChanged } from "../etcd/damaged-value.ts";
-import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
+import { waitForValueRepair } from "../etcd/damaged-value.ts";
+import { SMALL_RESPONSE_BYTES } from "../etcd/kv/answer-size.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
@@ -37,7 +37,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CallMetrics } from "../metrics/call-metrics.ts";
 
 export interface ServiceContext extends WriteContext, PeerContext {
-  readonly rights: Rights;
+  readonly rights: Authorizer;
   readonly journal: Journal;
   readonly audit: Audit;
   readonly calls: Pick<CallMetrics, "frontendErrors">;
@@ -172,14 +172,14 @@ export async function getValue(
   }
   const bytes = valueLength(key);
   if (
-    bytes > UNCLAIMED_BYTES &&
+    bytes > SMALL_RESPONSE_BYTES &&
     call instanceof ServerCall &&
     !call.memory.reserveAnswer(bytes, request.arg.length)
   ) {
-    await call.memory.roomForAnswer(0);
+    await call.memory.waitForResponseMemory(0);
     if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
   }
-  const denial = denialOf(() => rights.check(call, () => reading([key])));
+  const denial = denialOf(() => rights.check(call, () => readPermissionsFor([key])));
   if (denial !== null) return { key, ...denial };
   let value: string | undefined;
   try {
@@ -187,7 +187,7 @@ export async function getValue(
   } catch (error) {
     if (!(error instanceof DamagedValue)) throw error;
     const deadline = call instanceof ServerCall ? call : null;
-    if (error.mayArrive && (await untilChanged(context.clock, deadline, error)))
+    if (error.mayBeRepaired && (await waitForValueRepair(context.clock, deadline, error)))
       return getValue(context, request, call);
     return {
       key,
@@ -196,7 +196,7 @@ export async function getValue(
     };
   }
   // The value may have grown while the call waited.
-  if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, UNCLAIMED_BYTES))
+  if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, SMALL_RESPONSE_BYTES))
     call.memory.reserveAnswer(value?.length ?? 0, request.arg.length);
   if (value !== undefined && !holdsText(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";

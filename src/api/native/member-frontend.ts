@@ -6,7 +6,7 @@ import type { PeerAddress } from "../../base/config/peers.ts";
 import type { MemberStatus, ServerStatus, ReportArchivedArgs, Recipient } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import { Membership } from "../../leader-proxy/membership.ts";
-import { tellMembers, relayedBackup } from "../backup/backup-relay.ts";
+import { broadcastArchiveReport, relayedBackup } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type OwnLoad } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -47,14 +47,14 @@ export class MemberFrontEnd {
       isRoot: (call) => context.rightsOf(call).mayManage,
     });
     this.journal = {
-      Events: this.#askingMembers(journal.Events),
-      Timeline: this.#askingMembers(journal.Timeline),
+      Events: this.#withFreshMembers(journal.Events),
+      Timeline: this.#withFreshMembers(journal.Timeline),
     };
     const service = frontEndService({
       timeline: journal.Timeline,
       current,
       keys: memberKeys(context),
-      compare: this.#connected(comparisonHandler(current, context.clock, context.node)),
+      compare: this.#withConnection(comparisonHandler(current, context.clock, context.node)),
       membership: new Membership(current),
       servers: noServerManager("member"),
       version: context.version,
@@ -64,13 +64,13 @@ export class MemberFrontEnd {
     });
     this.#context = context;
     this.#current = current;
-    const tellOthers = this.#connected((report: ReportArchivedArgs, call: CallContext) => {
+    const tellOthers = this.#withConnection((report: ReportArchivedArgs, call: CallContext) => {
       // Refresh the member list, because nothing else tells this connection of membership changes.
       if (!hasMembers(current, context)) void current.refresh();
-      return tellMembers(current, report, call, context.identity.serverId);
+      return broadcastArchiveReport(current, report, call, context.identity.serverId);
     });
     const backup = backupService({ ...context, tellOthers });
-    const forgetAtLeader = this.#connected(relayedBackup(current).ForgetArchive);
+    const forgetAtLeader = this.#withConnection(relayedBackup(current).ForgetArchive);
     this.backup = {
       ...backup,
       ForgetArchive: (args, call) =>
@@ -79,10 +79,10 @@ export class MemberFrontEnd {
           : backup.ForgetArchive)(args, call),
     };
     const load = loadService(current, { ...context, names });
-    this.load = { Top: this.#askingMembers(load.Top), Series: this.#askingMembers(load.Series) };
+    this.load = { Top: this.#withFreshMembers(load.Top), Series: this.#withFreshMembers(load.Series) };
     this.handlers = {
       ...service,
-      Status: this.#connected(async (request, call) => {
+      Status: this.#withConnection(async (request, call) => {
         const { members = [], ...status } = await service.Status(request, call);
         const memberId = context.identity.serverId;
         return {
@@ -91,12 +91,12 @@ export class MemberFrontEnd {
           members: withNames(members.map((member) => this.#withOwnStatus(member as MemberStatus))),
         };
       }),
-      ExpiringClients: this.#connected(expiringClientsHandler(current, context.identity)),
+      ExpiringClients: this.#withConnection(expiringClientsHandler(current, context.identity)),
       WhoAmI: async (_, call) => context.rightsOf(call),
-      AddMember: this.#connected(service.AddMember),
-      PromoteMember: this.#connected(service.PromoteMember),
-      RemoveMember: this.#connected(service.RemoveMember),
-      TransferLeadership: this.#connected(service.TransferLeadership),
+      AddMember: this.#withConnection(service.AddMember),
+      PromoteMember: this.#withConnection(service.PromoteMember),
+      RemoveMember: this.#withConnection(service.RemoveMember),
+      TransferLeadership: this.#withConnection(service.TransferLeadership),
     };
   }
 
@@ -106,7 +106,7 @@ export class MemberFrontEnd {
   }
 
   /** Connects at the first call, because a server that joins learns the members after its start. */
-  #connected<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
+  #withConnection<A extends readonly unknown[], R>(handler: (...args: A) => R): (...args: A) => R {
     return (...args) => {
       if (this.#current.connection === null && !this.#isClosed) {
         const { clusterId = "", members = [] } = serverStatus(this.#context);
@@ -117,10 +117,10 @@ export class MemberFrontEnd {
   }
 
   /** Wraps a handler that calls all members, so that it first refreshes a stale member list. */
-  #askingMembers<A extends Recipient, R>(
+  #withFreshMembers<A extends Recipient, R>(
     handler: (args: A, call: CallContext) => R | Promise<R>,
   ): (args: A, call: CallContext) => Promise<R> {
-    return this.#connected(async (args: A, call: CallContext) => {
+    return this.#withConnection(async (args: A, call: CallContext) => {
       if (args.to === undefined && !hasMembers(this.#current, this.#context)) await this.#current.refresh();
       return handler(args, call);
     });

@@ -2,12 +2,12 @@
 import { parseRequestId } from "../../engine/kv/commands/write-ids.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
-import { reading } from "../../auth/rights.ts";
+import { readPermissionsFor } from "../../auth/rights.ts";
 import { failedReply, OK_REPLY, type FrontendReply } from "../../leader-proxy/frontend-reply.ts";
 import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type ServiceContext } from "./key-value-service.ts";
-import { answeredInTime, replyTo, writeAnywhere } from "./native-write.ts";
+import { withEarlierDeadline, replyTo, writeAnywhere } from "./native-write.ts";
 import { STANDBY } from "../../net/wire/etcd-errors.ts";
 
 export function memberKeys(context: ServiceContext): KeyHandlers {
@@ -22,7 +22,9 @@ async function get(context: ServiceContext, request: GetKey, call: CallContext):
   const key = parseKey(request.key, context.limits);
   parseRequestId(request);
   if (request.consistency !== "LOCAL") {
-    await context.access.ready(answeredInTime(call, context.requestTimeoutMs), () => reading([key]));
+    await context.access.ready(withEarlierDeadline(call, context.requestTimeoutMs), () =>
+      readPermissionsFor([key]),
+    );
     if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY);
   }
   const {

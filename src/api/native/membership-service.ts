@@ -10,7 +10,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_EXPECTED, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
-import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
@@ -27,17 +27,17 @@ import type { Probe } from "../../net/probe.ts";
 import { commitChange } from "../configuration-change.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Rights } from "../../auth/rights.ts";
+import type { Authorizer } from "../../auth/rights.ts";
 
 export interface MembershipContext {
   readonly node: Pick<
     Node,
     "status" | "clusterVersion" | "execute" | "changeConfiguration" | "transferLeadership"
   >;
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   readonly addresses: Addresses;
   readonly clock: Clock;
   readonly audit: Pick<Audit, "requested">;
@@ -60,7 +60,7 @@ const PROBE_TIMEOUT_MS = 2000;
 const POLL_MS = 20;
 
 export function membershipHandlers(
-  context: Omit<MembershipContext, "author"> & { readonly rights: Pick<Rights, "authorOf"> },
+  context: Omit<MembershipContext, "author"> & { readonly rights: Pick<Authorizer, "authorOf"> },
 ): Pick<Handlers<"KeyValueStore">, "AddMember" | "PromoteMember" | "RemoveMember" | "TransferLeadership"> {
   const of = (call: CallContext): MembershipContext => ({
     ...context,
@@ -146,7 +146,7 @@ async function checkServer(
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
   const found = await probeServer(address, id, clusterId, timeoutMs);
   if (found.kind === "answered") {
-    const refusal = tooOld(
+    const refusal = tooOldError(
       node.clusterVersion,
       reportedVersion(found.status.supportedVersion),
       `server ${id}`,

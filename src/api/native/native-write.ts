@@ -33,7 +33,7 @@ export function writeAnywhere(
 ): Promise<FrontendReply> {
   return replyTo(() =>
     access
-      .route(answeredInTime(call, requestTimeoutMs), { ...parse(), routed: null }, false)
+      .route(withEarlierDeadline(call, requestTimeoutMs), { ...parse(), routed: null }, false)
       .then(writeReply),
   );
 }
@@ -48,7 +48,7 @@ export async function writeAsLeader(
   const { code = "OK", error = "" } = await replyTo(() => {
     const command = parse();
     if (!leads()) return writeReply({ kind: "timedOut", refusal: "notLeader" });
-    return access.route(answeredInTime(call, requestTimeoutMs), command, true).then(writeReply);
+    return access.route(withEarlierDeadline(call, requestTimeoutMs), command, true).then(writeReply);
   });
   if (code === "OK") return { success: true };
   // UNAVAILABLE means that nothing was written, so the client can safely be redirected to the leader.
@@ -86,7 +86,7 @@ function writeReply(outcome: RoutedOutcome): FrontendReply {
 type TimedCall = CallContext & { readonly remainingMs: number };
 
 /** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
-export function answeredInTime(call: CallContext, timeoutMs: number): TimedCall {
+export function withEarlierDeadline(call: CallContext, timeoutMs: number): TimedCall {
   const { ms } = budgetFromNow(call.remainingMs, timeoutMs);
   return {
     connection: call.connection,

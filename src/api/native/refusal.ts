@@ -1,10 +1,10 @@
 /** The error codes and messages that clients get when a server refuses a call. */
 import { unreachable } from "../../base/assert.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { TransferOutcome } from "../../engine/node/pending-transfers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
-import type { ChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
 import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { TransferRefusal } from "../../engine/raft/transfer.ts";
@@ -89,7 +89,7 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
 export const STANDBY_REFUSAL: Refusal = { error: STANDBY, code: "FAILED_PRECONDITION" };
 
 /** The state machine refuses a put only during an alarm, or at a standby. */
-function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refusal | null {
+function alarmRefusal(result: Exclude<ApplyResult, { kind: "expired" }>): Refusal | null {
   const why = result.kind === "refused" ? result.why : result.answer;
   if (typeof why !== "string") return null;
   if (why === "standby") return STANDBY_REFUSAL;
@@ -101,7 +101,7 @@ function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refu
 }
 
 /** Returns null if the membership change to server `id` is done. */
-export function changeRefusal(id: MemberId, outcome: ChangeOutcome): Refusal | null {
+export function changeRefusal(id: MemberId, outcome: ConfigurationChangeOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;

@@ -2,14 +2,17 @@
 import { intersection, keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { prefixSizes } from "../../engine/kv/sizes/prefix-sizes.ts";
 import type { EtcdContext } from "../etcd/context.ts";
-import { served } from "./history-service.ts";
+import { serveStoreQuery } from "./history-service.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 
 export function sizesMethod(context: EtcdContext): ServedMethod {
   const { machine, rights } = context;
-  return served(context, RPC.Sizes.Children, (query, call) => {
-    const { ranges } = rights.sightOf(call, intersection(keysWithPrefix(query.prefix), query.range));
+  return serveStoreQuery(context, RPC.Sizes.Children, (query, call) => {
+    const { ranges } = rights.historyVisibilityOf(
+      call,
+      intersection(keysWithPrefix(query.prefix), query.range),
+    );
     return prefixSizes(machine.store, query, ranges);
   });
 }

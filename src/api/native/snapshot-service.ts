@@ -2,11 +2,11 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
-import { counter, invalid } from "../../base/received.ts";
+import { checkedCounter, invalid } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SnapshotReply } from "../../net/wire/wire.ts";
-import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
+import { NO_PERMISSIONS, type Authorizer } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
 import type { Audit } from "../journal/audit.ts";
@@ -15,7 +15,7 @@ import { NOT_LOADED } from "../../net/wire/etcd-errors.ts";
 export function snapshotHandlers(
   node: Node,
   snapshots: OpenSnapshots,
-  rights: Rights,
+  rights: Authorizer,
   audit: Pick<Audit, "downloads">,
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
@@ -29,7 +29,7 @@ export function snapshotHandlers(
 
     ReadSnapshot: async (args) => {
       const info = snapshotInfoFromWire(args);
-      const offset = counter("offset", args.offset);
+      const offset = checkedCounter("offset", args.offset);
       if (offset > info.totalBytes) {
         throw invalid(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
       }

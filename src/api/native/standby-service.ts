@@ -41,9 +41,9 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
         throw new RaftKvError("failedPrecondition", "this is another cluster");
       const step = decodeStep(new MessageCursor(request.step));
       await admit(context, step, call);
-      if (addsData(step) && context.capacity.hasRoomFor(step)) await endQuotaAlarms(context, call);
+      if (addsData(step) && context.capacity.fitsQuota(step)) await endQuotaAlarms(context, call);
       await access.write(call, { kind: "standby", step });
-      await access.saved(context.usersSaved());
+      await access.waitForSave(context.usersSaved());
       return reply();
     }),
   ];

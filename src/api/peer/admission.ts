@@ -5,7 +5,7 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
-import { INCARNATIONS_VERSION, reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import { INCARNATIONS_VERSION, reportedVersion, tooOldError } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -24,7 +24,7 @@ export interface AdmissionContext {
   readonly whyUnwanted: (address: string) => Promise<string | null>;
 }
 
-interface Applicant {
+interface JoiningServer {
   readonly name: string;
   readonly peerUrl: string;
 }
@@ -32,7 +32,7 @@ interface Applicant {
 /** Resolves when the cluster lists a member at the applicant's address. Rejects with RaftKvError. */
 export async function admit(
   context: AdmissionContext,
-  { name, peerUrl }: Applicant,
+  { name, peerUrl }: JoiningServer,
   call: CallContext,
 ): Promise<void> {
   const { node, members, authenticator } = context;
@@ -44,9 +44,9 @@ export async function admit(
     );
   const address = peerAddressOf([peerUrl]);
   if (address === null || name === "") throw invalid("the name or the peer URL is not valid");
-  const objection = (await context.whyUnwanted(address)) ?? (await whyUnfit(context, address));
+  const objection = (await context.whyUnwanted(address)) ?? (await whyCannotJoin(context, address));
   if (objection !== null) throw refusal(objection);
-  await members.inTurn(async () => {
+  await members.runExclusive(async () => {
     // A new leader knows all used ids only when it has applied its log.
     if ((await node.read()).kind !== "ready" || node.status().role !== "leader")
       throw refusal("this member does not lead");
@@ -63,12 +63,15 @@ export async function admit(
 }
 
 /** Returns why the server at `address` cannot join, or null. Once added, a wrong address could be removed only by an operator. */
-async function whyUnfit({ node, authenticator }: AdmissionContext, address: string): Promise<string | null> {
+async function whyCannotJoin(
+  { node, authenticator }: AdmissionContext,
+  address: string,
+): Promise<string | null> {
   if (node.clusterVersion < INCARNATIONS_VERSION) return "the cluster is being upgraded: upgrade all members";
   const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
   if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
   if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;
-  return tooOld(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ?? null;
+  return tooOldError(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ?? null;
 }
 
 async function addLearner(node: Node, id: MemberId, address: string, peerUrl: string): Promise<void> {

@@ -5,12 +5,12 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
-import { callOnce } from "../../net/probe.ts";
+import { callMemberOnce } from "../../net/probe.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 
 const ANSWER_TIMEOUT_MS = 3000;
 
-export const HOW_TO_SHARE =
+export const PEER_AUTH_HINT =
   'use certificates between the servers, or run all on localhost, without --via, and with the same file "secret" in their state directories';
 
 /**
@@ -35,7 +35,7 @@ export async function checkPeers(
         if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
         return null;
       });
-      if (check?.refusesCaller) throw refusal(`cannot recognise the others: ${HOW_TO_SHARE}`);
+      if (check?.refusesCaller) throw refusal(`cannot recognise the others: ${PEER_AUTH_HINT}`);
     }),
   );
 }
@@ -49,7 +49,7 @@ export async function sendClaim(
 ): Promise<boolean> {
   const members = Array.from(configuration, (each) => ({ ...each, address: addresses.advertised(each) }));
   try {
-    await callOnce(
+    await callMemberOnce(
       authenticator.asServer,
       addresses.reached(member),
       "Claim",
@@ -65,5 +65,5 @@ export async function sendClaim(
 
 /** Rejects with RaftKvError if the server does not respond. */
 export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
-  return callOnce(authenticator.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
+  return callMemberOnce(authenticator.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

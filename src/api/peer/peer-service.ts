@@ -3,7 +3,7 @@ import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
-import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   appendEntriesFromWire,
@@ -24,13 +24,13 @@ import { sendClaim } from "./peer-check.ts";
 import type { Addresses } from "../../net/member-addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
 export interface PeerContext extends AdmissionContext {
   readonly node: Node;
   readonly forwardHandler: ForwardHandler;
   readonly members: Members;
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   readonly authenticator: Authenticator;
   readonly addresses: Addresses;
   readonly onTooOld: (call: CallContext, why: string) => void;
@@ -83,7 +83,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const refusal =
         args.clusterId === ""
           ? null
-          : tooOld(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
+          : tooOldError(node.clusterVersion, reportedVersion(args.supportedVersion), "a server");
       if (refusal !== null) {
         context.onTooOld(call, refusal.message);
         return { error: refusal.message, code: "FAILED_PRECONDITION" };
@@ -220,7 +220,7 @@ async function requireAtListedAddress(
  * server twice for a majority. Clients that know only the original contract name no recipient.
  */
 export function checkRecipient(
-  identity: Pick<Identity, "clusterId" | "serverId">,
+  identity: Pick<ServerIdentity, "clusterId" | "serverId">,
   { clusterId, to }: Recipient,
 ): void {
   if (clusterId !== "" && clusterId !== identity.clusterId) {

@@ -19,7 +19,7 @@ export function stepFor(rangeMs: number): number {
 }
 
 /** Merges two points into one that has the time of `a`. */
-export function combined(a: SeriesPoint | undefined, b: SeriesPoint): SeriesPoint {
+export function mergePoints(a: SeriesPoint | undefined, b: SeriesPoint): SeriesPoint {
   if (a === undefined) return b;
   return {
     timeMs: a.timeMs,
@@ -45,13 +45,13 @@ export function bySteps(points: readonly SeriesPoint[], stepMs: number): Readonl
   const steps = new Map<number, SeriesPoint>();
   for (const point of points) {
     const timeMs = startOf(point.timeMs, stepMs);
-    steps.set(timeMs, combined(steps.get(timeMs), { ...point, timeMs }));
+    steps.set(timeMs, mergePoints(steps.get(timeMs), { ...point, timeMs }));
   }
   return steps;
 }
 
 /** Divides a point evenly among the steps that it covers. The sums and the mean times stay the same. */
-export function spread(point: SeriesPoint): readonly SeriesPoint[] {
+export function splitIntoSteps(point: SeriesPoint): readonly SeriesPoint[] {
   const length = Math.max(1, Math.round(((point.timeMs % STEP_MS) + point.durationMs) / STEP_MS));
   return Array.from({ length }, (_, at) => {
     const share = (sum: number): number =>

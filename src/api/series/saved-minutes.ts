@@ -7,7 +7,7 @@
  */
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { Logger } from "../../base/observability/logger.ts";
-import { codecOf } from "../../net/wire/definition.ts";
+import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { SeriesPoint, TopReply } from "../../net/wire/wire.ts";
 import { RecordFile, type RecordFileParts, type Records } from "../journal/record-file.ts";
 import { LoadTables, type LoadWindow } from "../load/load-tables.ts";
@@ -117,11 +117,11 @@ export class SavedMinutes {
 
 /** Shrinks `tables` until the record fits. */
 function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
-  const figures = codecOf("raft.SeriesPoint").encode(point).toString("base64");
+  const figures = raftCodecOf("raft.SeriesPoint").encode(point).toString("base64");
   if (tables !== null) {
     for (const [clients, prefixes] of ROWS) {
       tables.shrink(clients, prefixes);
-      const packed = deflateRawSync(codecOf("raft.TopReply").encode(tables.raw()));
+      const packed = deflateRawSync(raftCodecOf("raft.TopReply").encode(tables.raw()));
       const json = JSON.stringify([figures, packed.toString("base64")]);
       if (json.length <= MAX_RECORD_BYTES) return json;
     }
@@ -132,7 +132,7 @@ function encodeMinute(point: SeriesPoint, tables: LoadTables | null): string {
 /** Returns null for a record of another format. */
 function decodeMinute(json: string): Minute | null {
   try {
-    return { point: codecOf("raft.SeriesPoint").decode(partOf(json, 0)), json };
+    return { point: raftCodecOf("raft.SeriesPoint").decode(partOf(json, 0)), json };
   } catch {
     return null;
   }
@@ -142,7 +142,7 @@ function decodeMinute(json: string): Minute | null {
 function decodeTables(json: string): TopReply | null {
   try {
     const packed = partOf(json, 1);
-    return packed.length === 0 ? null : codecOf("raft.TopReply").decode(inflateRawSync(packed));
+    return packed.length === 0 ? null : raftCodecOf("raft.TopReply").decode(inflateRawSync(packed));
   } catch {
     return null;
   }

@@ -5,7 +5,16 @@ import type { SeriesPoint } from "../../net/wire/wire.ts";
 import type { Accounting } from "../load/accounting.ts";
 import { LoadTables } from "../load/load-tables.ts";
 import type { CallTotals } from "../metrics/call-metrics.ts";
-import { MINUTE_MS, RECENT_MS, STEP_MS, bySteps, combined, spread, startOf, stepFor } from "./points.ts";
+import {
+  MINUTE_MS,
+  RECENT_MS,
+  STEP_MS,
+  bySteps,
+  mergePoints,
+  splitIntoSteps,
+  startOf,
+  stepFor,
+} from "./points.ts";
 import { SavedMinutes, type SavedMinutesParts } from "./saved-minutes.ts";
 
 /** A sample is taken this long after the end of its step, when the accounting has ended its second. */
@@ -14,18 +23,19 @@ const DELAY_MS = 10;
 const MAX_STEP_MS = 2 * STEP_MS;
 
 /** Counts since the start of the process, and the present sizes. The histograms are copies. */
-export interface Reading extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memoryBytes" | "storeBytes"> {
+export interface CounterReading
+  extends CallTotals, Pick<SeriesPoint, "cpuUs" | "memoryBytes" | "storeBytes"> {
   readonly fsyncs: Histogram;
 }
 
 export interface SeriesParts extends SavedMinutesParts {
   readonly timeOfDay: () => number;
-  readonly measure: () => Reading;
+  readonly measure: () => CounterReading;
   /** The member's load accounting, or null if it is disabled. */
   readonly accounting: Pick<Accounting, "collect" | "addWatches"> | null;
 }
 
-interface Sample extends Reading {
+interface Sample extends CounterReading {
   readonly timeMs: number;
   readonly monotonicMs: number;
 }
@@ -75,7 +85,7 @@ export class SeriesRecorder {
   #stepsOf(minutes: readonly SeriesPoint[]): readonly SeriesPoint[] {
     const recentMinutes = new Set(this.#recent.map(({ minuteMs }) => minuteMs));
     const earlier = minutes.filter(({ timeMs }) => !recentMinutes.has(timeMs));
-    return [...earlier, ...this.#recent.map(({ step }) => step)].flatMap(spread);
+    return [...earlier, ...this.#recent.map(({ step }) => step)].flatMap(splitIntoSteps);
   }
 
   #sample(): Sample {
@@ -96,7 +106,7 @@ export class SeriesRecorder {
   #record(start: Sample, end: Sample, isLast: boolean): void {
     const step = pointBetween(start, end);
     const costBefore = this.#tables.total.cost;
-    this.#minute = combined(this.#minute, step);
+    this.#minute = mergePoints(this.#minute, step);
     this.#recent.push({ step, minuteMs: this.#minute.timeMs });
     if (this.#recent.length > RECENT_MS / STEP_MS + 1) this.#recent.shift();
     this.minutes.put(this.#minute, this.#collectLoad(this.#minute.durationMs, isLast));

@@ -1,9 +1,9 @@
 import type { Clock } from "../../base/clock.ts";
-import type { ProofParts } from "./prover.ts";
+import type { TestRestoreParts } from "./prover.ts";
 import type { Sources } from "./sources.ts";
-import type { TidyParts } from "./tidying.ts";
+import type { ArchiveMaintenanceParts } from "./tidying.ts";
 
-export interface AgentParts extends ProofParts, TidyParts {
+export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   /** The name under which the cluster records this archive's progress. */
   readonly name: string;
   /** For advised commands: the location of the archive, and the flags that open it. Default: the location of the store. */

@@ -1,10 +1,10 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { ofMajority } from "../../net/meant-cluster.ts";
+import { majorityClusterAnswers } from "../../net/meant-cluster.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
-import { Condition } from "./condition.ts";
+import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 
 const REFRESH_EVERY_MS = 5000;
@@ -15,19 +15,19 @@ const QUIET_SEARCH_MS = 3000;
 /** The timeout for archiving the last writes when the agent stops. */
 const FLUSH_MS = 10_000;
 
-export class Agent {
+export class BackupAgent {
   readonly #parts: AgentParts;
-  readonly #condition: Condition;
+  readonly #condition: ConditionVariable;
   /** The last backup belongs to the current cluster. Earlier backups are still uploading their queues. */
   readonly #backups = new Set<ClusterBackup>();
-  readonly #refuted = new Set<string>();
+  readonly #divergedFolders = new Set<string>();
   /** The ids of replaced clusters. Cleared when the agent returns to one of them. */
-  readonly #left = new Set<string>();
+  readonly #replacedClusterIds = new Set<string>();
   #stopped: Promise<void> | null = null;
 
   constructor(parts: AgentParts) {
     this.#parts = parts;
-    this.#condition = new Condition(parts.clock);
+    this.#condition = new ConditionVariable(parts.clock);
   }
 
   /** Resolves after `stop` or `end`. Rejects with RaftKvError if all members refuse the agent at first, or it cannot go on. */
@@ -74,15 +74,15 @@ export class Agent {
     while (clusterId !== null && !this.#condition.hasEnded()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
       const parts = { ...this.#parts, store: store.newHandle?.() ?? store };
-      const backup = new ClusterBackup(parts, clusterId, this.#refuted);
+      const backup = new ClusterBackup(parts, clusterId, this.#divergedFolders);
       this.#backups.add(backup);
-      this.#condition.changed();
+      this.#condition.notifyAll();
       const successor = await backup.run();
       const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
       // The next listing must show where this history ends.
-      if (successor === clusterId) await Promise.race([retired, backup.untilParked()]);
-      if (successor !== clusterId) this.#left.add(clusterId);
-      if (successor !== null && this.#left.has(successor)) this.#left.clear();
+      if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
+      if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
+      if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();
       clusterId = successor;
     }
     await this.#condition.until(() => false);
@@ -114,7 +114,7 @@ export class Agent {
       await Promise.race([sources.refresh(), this.#condition.pause(SEARCH_PAUSE_MS)]);
       const found: { readonly clusterId: string }[] = [];
       const answers = sources.all
-        .filter(({ isGiven }) => isGiven)
+        .filter(({ isConfigured }) => isConfigured)
         .map(async (source) => {
           const { clusterId, isCurrent } = await source.call("ReadLog", {}, SEARCH_TIMEOUT_MS);
           if (!isCurrent) throw new RaftKvError("unavailable", "the cluster has no leader");
@@ -125,7 +125,7 @@ export class Agent {
         const first = await Promise.any(answers);
         // A stale name may lead to another cluster, which may answer first.
         await Promise.race([Promise.allSettled(answers), this.#condition.pause(SEARCH_PAUSE_MS)]);
-        return ofMajority(found, answers.length)?.[0]?.clusterId ?? first;
+        return majorityClusterAnswers(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {
         const { errors } = error as AggregateError;
         if (errors.every(isRefusal)) throw errors[0];
@@ -140,7 +140,7 @@ export class Agent {
     while (!this.#condition.hasEnded()) {
       await this.#condition.pause(REFRESH_EVERY_MS);
       if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
-      if (!this.#condition.hasEnded() && this.#left.size > 0) await this.#returnIfBack();
+      if (!this.#condition.hasEnded() && this.#replacedClusterIds.size > 0) await this.#returnIfBack();
     }
   }
 
@@ -149,12 +149,12 @@ export class Agent {
    * one stale DNS name may have led the agent to another cluster.
    */
   async #returnIfBack(): Promise<void> {
-    const given = this.#parts.sources.all.filter(({ isGiven }) => isGiven);
+    const given = this.#parts.sources.all.filter(({ isConfigured }) => isConfigured);
     const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, SEARCH_TIMEOUT_MS));
     const current = answersOf(outcomes).filter(({ isCurrent }) => isCurrent);
     for (const [clusterId, { length }] of Map.groupBy(current, (reply) => reply.clusterId)) {
-      if (this.#left.has(clusterId) && 2 * length > given.length)
-        [...this.#backups].at(-1)?.leaveFor(clusterId);
+      if (this.#replacedClusterIds.has(clusterId) && 2 * length > given.length)
+        [...this.#backups].at(-1)?.switchToCluster(clusterId);
     }
   }
 }

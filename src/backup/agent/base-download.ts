@@ -1,7 +1,7 @@
 import { crc32 } from "node:zlib";
-import { waypointAt } from "../../engine/kv/state/lineage.ts";
+import { sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { traced, type BaseName, type HistoryName } from "../archive/layout.ts";
+import { traceField, type BaseName, type HistoryName } from "../archive/layout.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { BaseReply } from "../../net/wire/wire.ts";
 import { downloadSnapshot } from "../snapshot-download.ts";
@@ -36,6 +36,6 @@ export function baseNameOf(history: HistoryName, base: BaseReply, unique: string
     revision,
     timeMs,
     checksum,
-    ...traced(keys, runningChecksum, waypointAt(waypoints, index)),
+    ...traceField(keys, runningChecksum, sampleChecksumAt(waypoints, index)),
   };
 }

@@ -14,7 +14,7 @@
  */
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
+import { sharedIndex, hasForeignObjects } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
 import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
@@ -22,16 +22,16 @@ import { formatObjectName, historyFolder, noteFormat, type HistoryName } from ".
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks, baseNameOf } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
-import { FolderWatch, RIVAL } from "./folder-watch.ts";
-import { certainGaps, GapWatch } from "./gaps.ts";
+import { FolderWatch, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
+import { confirmedGaps, GapWatch } from "./gaps.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
-import { Prover } from "./prover.ts";
+import { RestoreTester } from "./prover.ts";
 import { QuietNotes } from "./quiet-notes.ts";
 import type { Source } from "./sources.ts";
-import { keepTidying } from "./tidying.ts";
+import { runArchiveMaintenance } from "./tidying.ts";
 import { FailureLog } from "./failure-log.ts";
-import { Condition } from "./condition.ts";
+import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { drainQueue } from "./draining.ts";
 import { keepReporting, sendReport } from "./reporting.ts";
@@ -41,7 +41,7 @@ const LONG_CALL_MS = 600_000;
 /** The minimum log size that triggers a new base snapshot, however small the data is. */
 const MIN_LOG_BYTES = 1024 * 1024;
 /** How long a base or a hash waits for the reader to find a follower. */
-const FOLLOWER_MS = 300;
+const FOLLOWER_WAIT_MS = 300;
 /** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
 const HASH_SHARE = 1 / 200;
@@ -49,20 +49,20 @@ const LAST_HASH_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const SILENCE_MS = 1000;
 /** How long a new agent waits for its first test restore before its progress reports count. */
-const UNSURE_MS = 3000;
+const FIRST_TEST_WAIT_MS = 3000;
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
-  readonly #refuted: Set<string>;
-  readonly #condition: Condition;
+  readonly #divergedFolders: Set<string>;
+  readonly #condition: ConditionVariable;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
-  readonly #prover: Prover;
+  readonly #tester: RestoreTester;
   readonly #quiet: QuietNotes;
   readonly #watch: FolderWatch;
   readonly #gaps: GapWatch;
-  readonly #listing: FailureLog;
-  readonly #tending: FailureLog;
+  readonly #listFailures: FailureLog;
+  readonly #storeFailures: FailureLog;
   readonly #startMs: number;
   /** The history being archived. Its `branch` is set after the first listing. */
   #history: HistoryName;
@@ -88,15 +88,15 @@ export class ClusterBackup {
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
     this.#history = { clusterId };
-    this.#refuted = refuted;
+    this.#divergedFolders = refuted;
     this.#startMs = parts.clock.nowMs();
-    this.#condition = new Condition(parts.clock);
+    this.#condition = new ConditionVariable(parts.clock);
     this.#queue = new LogQueue(this.#condition, parts.intervalMs);
-    this.#prover = new Prover(parts, this.#condition);
+    this.#tester = new RestoreTester(parts, this.#condition);
     this.#watch = new FolderWatch(parts.store);
     this.#gaps = new GapWatch(parts);
-    this.#listing = this.#failureLog("list the archive");
-    this.#tending = this.#failureLog("bring the archive up to date");
+    this.#listFailures = this.#failureLog("list the archive");
+    this.#storeFailures = this.#failureLog("bring the archive up to date");
     this.#reader = new LogReader(
       this.#condition,
       parts.sources,
@@ -109,7 +109,7 @@ export class ClusterBackup {
 
   /** The archive can restore every write up to this entry. */
   get archivedIndex(): LogIndex {
-    if (this.#reader.successor !== null || this.#prover.damage !== null || this.#listing.cause !== null)
+    if (this.#reader.successor !== null || this.#tester.damage !== null || this.#listFailures.cause !== null)
       return 0;
     return this.#base === null ? this.#restorableIndex : this.#queue.writtenIndex;
   }
@@ -118,18 +118,18 @@ export class ClusterBackup {
     const nowMs = this.#parts.clock.nowMs();
     // After a silence, the members may be back with older files.
     const isUnconfirmed = this.#fault === null && nowMs > this.#reader.servedMs + SILENCE_MS;
-    return isUnconfirmed || (!this.#prover.hasVerdict && nowMs < this.#startMs + UNSURE_MS);
+    return isUnconfirmed || (!this.#tester.hasVerdict && nowMs < this.#startMs + FIRST_TEST_WAIT_MS);
   }
 
   /** The archive's current problem, as text that completes "The archive …"; null if there is none. */
   get #fault(): string | null {
     if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
-    if (this.#listing.cause !== null) return `cannot be checked: ${this.#listing.cause}`;
-    if (this.#watch.hasRival) return RIVAL;
+    if (this.#listFailures.cause !== null) return `cannot be checked: ${this.#listFailures.cause}`;
+    if (this.#watch.hasKeyConflict) return KEY_CONFLICT_TEXT;
     if (this.#base === null)
-      return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
-    return this.#prover.fault ?? (this.#gaps.areKnown ? null : "is not checked for gaps yet");
+      return `waits for a base${this.#storeFailures.cause === null ? "" : `: ${this.#storeFailures.cause}`}`;
+    return this.#tester.fault ?? (this.#gaps.areKnown ? null : "is not checked for gaps yet");
   }
 
   /**
@@ -140,13 +140,13 @@ export class ClusterBackup {
     const reader = this.#reader;
     const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#write()]);
     await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
-    if (reader.isRefuted) this.#refuted.add(historyFolder(this.#history));
+    if (reader.hasChecksumMismatch) this.#divergedFolders.add(historyFolder(this.#history));
     if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
     return reader.successor;
   }
 
-  leaveFor(successor: string): void {
-    this.#reader.part(successor);
+  switchToCluster(successor: string): void {
+    this.#reader.stopReading(successor);
   }
 
   /** Archives all writes acknowledged before the call. Resolves to null, or to text that says why some may be missing. */
@@ -165,19 +165,19 @@ export class ClusterBackup {
     await until(() => queue.writtenIndex >= lastIndex);
     // List again, because objects may have been lost since the last listing.
     this.#listFromMs = clock.nowMs();
-    this.#condition.changed();
+    this.#condition.notifyAll();
     const isArchived = (): boolean =>
       this.#listedMs >= this.#listFromMs &&
       this.#base !== null &&
-      this.#prover.hasVerdict &&
-      !this.#prover.isSuspect &&
+      this.#tester.hasVerdict &&
+      !this.#tester.isSuspect &&
       this.archivedIndex >= lastIndex;
     const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
-    if (isDone && isRead) await this.#sayGoodbye(timeMs);
+    if (isDone && isRead) await this.#recordStop(timeMs);
     this.end();
-    if (this.#watch.hasRival) return RIVAL;
+    if (this.#watch.hasKeyConflict) return KEY_CONFLICT_TEXT;
     if (!isDone) return this.#fault ?? "lacks the last writes: the next agent adds them";
-    if (this.#prover.hasVerdict && this.#prover.provenMs === null) return this.#prover.fault;
+    if (this.#tester.hasVerdict && this.#tester.provenMs === null) return this.#tester.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
@@ -198,7 +198,7 @@ export class ClusterBackup {
   }
 
   /** Resolves when the queue waits for its volume, or the backup has ended. */
-  async untilParked(): Promise<void> {
+  async untilAwaitingVolume(): Promise<void> {
     await this.#condition.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
   }
 
@@ -211,7 +211,7 @@ export class ClusterBackup {
     return this.#condition.hasEnded() || this.#reader.successor !== null;
   }
 
-  async #sayGoodbye(timeMs: number): Promise<void> {
+  async #recordStop(timeMs: number): Promise<void> {
     const steps = [this.#report(), this.#quiet.atStop(this.#history, timeMs)];
     if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
     await Promise.race([
@@ -222,20 +222,25 @@ export class ClusterBackup {
 
   async #write(): Promise<void> {
     await this.#condition.until(() => this.#history.branch !== undefined);
-    const subject = { prepare: () => this.#prepareProof(), replaceBase: () => void (this.#isBaseDue = true) };
+    const subject = {
+      prepare: () => this.#prepareTestRestore(),
+      replaceBase: () => void (this.#isBaseDue = true),
+    };
     const progress = { queue: this.#queue, reader: this.#reader };
     await Promise.all([
       this.#queue.upload(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
-      this.#tend(),
-      this.#prover.run(subject),
-      keepTidying(this.#parts, this.#history, this.#condition, progress, () => this.#prover.suspect()),
+      this.#storeBasesAndHashes(),
+      this.#tester.run(subject),
+      runArchiveMaintenance(this.#parts, this.#history, this.#condition, progress, () =>
+        this.#tester.invalidate(),
+      ),
       this.#watchForGaps(),
     ]);
   }
 
-  async #prepareProof(): Promise<string | null> {
+  async #prepareTestRestore(): Promise<string | null> {
     this.#owesHash ||= this.#queue.uploadedBytes > this.#hashedBytes;
-    this.#condition.changed();
+    this.#condition.notifyAll();
     await this.#condition.until(() => this.#base !== null && !this.#owesHash);
     return this.#isOver() ? null : this.#base;
   }
@@ -248,8 +253,8 @@ export class ClusterBackup {
         const startMs = clock.nowMs();
         await this.#list();
         this.#listedMs = startMs;
-        this.#listing.succeeded();
-        this.#condition.changed();
+        this.#listFailures.succeeded();
+        this.#condition.notifyAll();
         await this.#condition.until(
           () =>
             this.#queue.uploadedBytes >= this.#listAtBytes ||
@@ -259,7 +264,7 @@ export class ClusterBackup {
         );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
-        if (!this.#isOver()) await this.#condition.pause(this.#listing.failed(error));
+        if (!this.#isOver()) await this.#condition.pause(this.#listFailures.failed(error));
       }
     }
   }
@@ -271,7 +276,7 @@ export class ClusterBackup {
     store.acceptVolume?.();
     const histories = await readCatalogue(store);
     const member = await currentState(await this.#source(), clusterId);
-    const continuation = await findContinuation(histories, member, sources, this.#refuted);
+    const continuation = await findContinuation(histories, member, sources, this.#divergedFolders);
     const { history, origins, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (
@@ -283,7 +288,7 @@ export class ClusterBackup {
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
     const stamp = { ...noteFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
     for (const origin of origins) await writeNote(store, { ...origin, ...stamp });
-    this.#reader.adopt(member);
+    this.#reader.setLineage(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
       if (history.branch > 1 && !followsLoad)
@@ -311,22 +316,25 @@ export class ClusterBackup {
     if (this.#isOver()) return;
     if (folder === null) {
       this.#queue.awaitsVolume = true;
-      return reader.part();
+      return reader.stopReading();
     }
     // Another agent may be ahead of this one, or may belong to a clone of the cluster.
-    if (hasForeignPart(folder, reader.lineage))
-      reader.follow(await currentState(await this.#source(), clusterId));
-    if (hasForeignPart(folder, reader.lineage)) {
+    if (hasForeignObjects(folder, reader.lineage))
+      reader.advanceLineage(await currentState(await this.#source(), clusterId));
+    if (hasForeignObjects(folder, reader.lineage)) {
       // Drop the queue: the member that just answered has these entries, so the next history archives them.
       reader.continueAt(0, 0);
-      return reader.part();
+      return reader.stopReading();
     }
-    if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
-    this.#gaps.listed(certainGaps(folder.gaps, neededIndex, shared), base !== null && base === this.#base);
+    if (await this.#watch.detectDamage(folder.objects)) this.#tester.invalidate();
+    this.#gaps.recordListing(
+      confirmedGaps(folder.gaps, neededIndex, shared),
+      base !== null && base === this.#base,
+    );
     this.#planBase(folder, base, neededIndex, uploadedBytes);
-    this.#condition.changed();
+    this.#condition.notifyAll();
     void this.#quiet.afterListing(this.#history, folder);
-    await this.#watch.lookAtOthers(this.#parts, folder, () => reader.isInCluster());
+    await this.#watch.checkOtherHistories(this.#parts, folder, () => reader.isInCluster());
   }
 
   /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */
@@ -352,11 +360,11 @@ export class ClusterBackup {
     }
     if (!span.bases.some(({ name }) => name === base))
       [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#base) this.#prover.suspect();
+    if (base !== this.#base) this.#tester.invalidate();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
 
-  async #tend(): Promise<void> {
+  async #storeBasesAndHashes(): Promise<void> {
     const [condition, queue] = [this.#condition, this.#queue];
     const needsBase = (): boolean => this.#base === null || this.#isBaseDue;
     let seenBytes = 0;
@@ -365,16 +373,16 @@ export class ClusterBackup {
         const isHashDue =
           this.#owesHash || (queue.uploadedBytes > seenBytes && condition.clock.nowMs() >= this.#nextHashMs);
         seenBytes = queue.uploadedBytes;
-        const isReplacing = this.#isBaseDue && this.#prover.damage !== null;
+        const isReplacing = this.#isBaseDue && this.#tester.damage !== null;
         if (this.#base !== null && isHashDue && !isReplacing) await this.#storeHash();
         if (needsBase()) await this.#storeBase();
-        this.#tending.succeeded();
-        condition.changed();
+        this.#storeFailures.succeeded();
+        condition.notifyAll();
         await condition.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
       } catch (error) {
         // On a full disk, drop the queue: log objects without a base would use the space that the base needs.
-        if (this.#base === null && (queue.isHeld ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
-        if (!this.#isOver()) await condition.pause(this.#tending.failed(error));
+        if (this.#base === null && (queue.awaitsBase ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
+        if (!this.#isOver()) await condition.pause(this.#storeFailures.failed(error));
       }
     }
   }
@@ -385,7 +393,7 @@ export class ClusterBackup {
     const source = await this.#source();
     const base = await source.call("TakeBase", { clusterId }, LONG_CALL_MS);
     const { index, revision, runningChecksum, waypoints } = base;
-    this.#reader.follow({ appliedIndex: index, waypoints });
+    this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
     if (this.#runStart === 0) this.#gaps.beganHistory(index);
     if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
@@ -402,10 +410,10 @@ export class ClusterBackup {
     this.#base = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
     this.#owesHash = true;
-    queue.isHeld = false;
+    queue.awaitsBase = false;
     // List now, so that later listings detect a change to the base after its test restore.
     this.#listAtBytes = 0;
-    this.#prover.request();
+    this.#tester.request();
   }
 
   async #storeHash(): Promise<void> {
@@ -417,7 +425,7 @@ export class ClusterBackup {
     const startMs = clock.nowMs();
     const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, LONG_CALL_MS);
     const tookMs = clock.nowMs() - startMs;
-    this.#reader.follow({ appliedIndex: index, waypoints });
+    this.#reader.advanceLineage({ appliedIndex: index, waypoints });
     this.#queue.flushThrough(index);
     await this.#condition.until(() => this.#queue.neededIndex > index || this.#base === null);
     if (this.#isOver() || this.#base === null) return;
@@ -425,16 +433,16 @@ export class ClusterBackup {
     await writeHash(store, clusterId, index, hash, branch);
     this.#owesHash = false;
     this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_SHARE);
-    this.#condition.changed();
+    this.#condition.notifyAll();
   }
 
   async #watchForGaps(): Promise<void> {
     const [condition, queue, reader] = [this.#condition, this.#queue, this.#reader];
-    while ((await condition.until(() => reader.hasLostTrack)) && !this.#isOver()) {
+    while ((await condition.until(() => reader.isNextEntryGone)) && !this.#isOver()) {
       const lostIndex = queue.nextIndex;
       queue.flushThrough(lostIndex - 1);
       await condition.until(() => queue.neededIndex >= lostIndex || queue.nextIndex === 0);
-      if (condition.hasEnded() || !reader.hasLostTrack || queue.nextIndex !== lostIndex) continue;
+      if (condition.hasEnded() || !reader.isNextEntryGone || queue.nextIndex !== lostIndex) continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         { cluster: this.#history.clusterId, firstMissingIndex: lostIndex },
@@ -443,7 +451,7 @@ export class ClusterBackup {
       this.#base = null;
       this.#runStart = lostIndex;
       reader.continueAt(0, 0);
-      condition.changed();
+      condition.notifyAll();
     }
   }
 
@@ -460,7 +468,7 @@ export class ClusterBackup {
 
   async #report(): Promise<void> {
     const { agentId, name, intervalMs, clock } = this.#parts;
-    const { provenMs } = this.#prover;
+    const { provenMs } = this.#tester;
     const report = {
       clusterId: this.#history.clusterId,
       agentId,
@@ -486,7 +494,7 @@ export class ClusterBackup {
     await this.#condition.until(() => this.#reader.source !== null);
     await this.#condition.until(
       () => !this.#reader.isAtLeader || this.#parts.sources.all.length === 1,
-      FOLLOWER_MS,
+      FOLLOWER_WAIT_MS,
     );
     if (this.#reader.source === null) throw new RaftKvError("unavailable", "the agent is stopping");
     return this.#reader.source;

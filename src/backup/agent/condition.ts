@@ -4,7 +4,7 @@ import type { Clock } from "../../base/clock.ts";
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** A condition variable with timeouts, for the tasks of an agent. `end` releases all waiters. */
-export class Condition {
+export class ConditionVariable {
   readonly clock: Clock;
   readonly #waiters = new Set<() => void>();
   #hasEnded = false;
@@ -18,7 +18,7 @@ export class Condition {
     return this.#hasEnded;
   }
 
-  /** Resolves to whether `holds` is true, as soon as it is, or after `timeoutMs`. It is tested at each `changed`. */
+  /** Resolves to whether `holds` is true, as soon as it is, or after `timeoutMs`. It is tested at each `notifyAll`. */
   until(holds: () => boolean, timeoutMs: number = Infinity): Promise<boolean> {
     if (this.#hasEnded || holds()) return Promise.resolve(holds());
     return new Promise((resolve) => {
@@ -40,12 +40,12 @@ export class Condition {
     await this.until(() => false, ms);
   }
 
-  changed(): void {
+  notifyAll(): void {
     for (const test of this.#waiters) test();
   }
 
   end(): void {
     this.#hasEnded = true;
-    this.changed();
+    this.notifyAll();
   }
 }

@@ -2,13 +2,13 @@
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { BEFORE_LOAD, waypointAt } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_LOAD, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
-import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
+import { checkObjectAncestry, sharedIndex, hasForeignObjects } from "../archive/ancestry.ts";
 import { historyCatalogueOf, type HistoryCatalogue } from "../archive/catalogue.ts";
-import { lastKnownIndex, originOf } from "../archive/choice.ts";
-import { historyFolder, noteFormat, type Mark, type OriginName } from "../archive/layout.ts";
+import { lastKnownIndex, findOriginNote } from "../archive/choice.ts";
+import { historyFolder, noteFormat, type ArchivePosition, type OriginName } from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
 import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
@@ -17,7 +17,7 @@ const CALL_TIMEOUT_MS = 5000;
 /** How many entries without a time may be at the end of an archive of release 0.3. */
 const MAX_UNTIMED_ENTRIES = 32;
 
-export interface Continuation {
+export interface ArchiveContinuation {
   /** The history to append to. A new history has no objects. */
   readonly history: HistoryCatalogue;
   /** Notes that record where a new history branches off the existing ones. They must be stored first. */
@@ -43,7 +43,7 @@ export async function findContinuation(
   member: LogReply,
   sources: Sources,
   refuted: ReadonlySet<string>,
-): Promise<Continuation> {
+): Promise<ArchiveContinuation> {
   const { clusterId, waypoints } = member;
   const own = histories
     .filter((each) => each.clusterId === clusterId)
@@ -60,7 +60,9 @@ export async function findContinuation(
       : shared;
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
-  const followsLoad = own.every((each) => waypointAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_LOAD);
+  const followsLoad = own.every(
+    (each) => sampleChecksumAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_LOAD,
+  );
   return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }
 
@@ -68,20 +70,20 @@ export async function findContinuation(
  * Records that this cluster is still running although later histories exist, such as from a restore drill. Resolves to
  * all histories.
  */
-export async function noteSurvival(
+export async function recordStillRunning(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: HistoryCatalogue,
   isRunning: () => Promise<boolean>,
 ): Promise<readonly HistoryCatalogue[]> {
   const all = await readCatalogue(store);
-  const later = all.filter((each) => (originOf(each, own)?.parentIndex ?? 0) > 0);
+  const later = all.filter((each) => (findOriginNote(each, own)?.parentIndex ?? 0) > 0);
   const { clusterId, branch } = own;
-  for (const other of later.filter((each) => originOf(own, each)?.parentIndex !== 0))
+  for (const other of later.filter((each) => findOriginNote(own, each)?.parentIndex !== 0))
     if (await isRunning())
       await writeNote(store, {
         kind: "origin",
         // Match the format of the other history's origin note, so that any release that reads one note reads both.
-        ...noteFormat(originOf(other, own)?.format !== 1),
+        ...noteFormat(findOriginNote(other, own)?.format !== 1),
         clusterId,
         branch,
         index: 0,
@@ -94,8 +96,8 @@ export async function noteSurvival(
 
 async function isContinued(history: HistoryCatalogue, member: LogReply, sources: Sources): Promise<boolean> {
   const last = history.objects.findLast((each) => each.kind !== "hash");
-  if (last === undefined || hasForeignPart(history, member)) return false;
-  if (last.trace !== undefined) return kinshipOf(last, member) === "own";
+  if (last === undefined || hasForeignObjects(history, member)) return false;
+  if (last.trace !== undefined) return checkObjectAncestry(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = answersOf(await askAll(sources.all, (source) => hasTimeOf(source, member.clusterId, last)));
   if (answers.length === 0) throw new RaftKvError("unavailable", "no member answers");
@@ -106,7 +108,11 @@ async function isContinued(history: HistoryCatalogue, member: LogReply, sources:
  * Resolves to whether the member's last command up to `index` has the time `timeMs`. This identifies the history in
  * archives of release 0.3, which have no lineage samples.
  */
-async function hasTimeOf(source: Source, clusterId: string, { index, timeMs }: Mark): Promise<boolean> {
+async function hasTimeOf(
+  source: Source,
+  clusterId: string,
+  { index, timeMs }: ArchivePosition,
+): Promise<boolean> {
   await currentState(source, clusterId);
   for (let from = index; from > Math.max(0, index - MAX_UNTIMED_ENTRIES); from--) {
     const reply = await source.call("ReadLog", { clusterId, from }, CALL_TIMEOUT_MS);

@@ -1,7 +1,7 @@
 /** Uploads the rest of a queue after its history has ended. It may have the only copy of the last writes. */
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogQueue } from "./log-queue.ts";
-import type { Condition } from "./condition.ts";
+import type { ConditionVariable } from "./condition.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 
 export interface DrainChecks {
@@ -14,10 +14,14 @@ export interface DrainChecks {
 }
 
 /** Resolves when the queue is uploaded or no longer needed, or when `condition` ends. There is no timeout. */
-export async function drainQueue(queue: LogQueue, condition: Condition, checks: DrainChecks): Promise<void> {
+export async function drainQueue(
+  queue: LogQueue,
+  condition: ConditionVariable,
+  checks: DrainChecks,
+): Promise<void> {
   const lacksWrites = (): boolean => queue.writtenIndex < queue.nextIndex - 1;
   const isDone = (): boolean =>
-    condition.hasEnded() || queue.isHeld || (!lacksWrites() && !queue.isUploading);
+    condition.hasEnded() || queue.awaitsBase || (!lacksWrites() && !queue.isUploading);
   if (lacksWrites()) queue.flushThrough(queue.nextIndex - 1);
   for (let isLogged = false; !isDone(); isLogged = queue.awaitsVolume) {
     const hasBase = await checks.hasBase().catch(nullIfExpected);
@@ -28,7 +32,7 @@ export async function drainQueue(queue: LogQueue, condition: Condition, checks: 
       checks.log.error(
         "this agent may have the only copy of some writes: mount the former volume before you stop it",
       );
-    condition.changed();
+    condition.notifyAll();
     await condition.until(isDone, checks.everyMs);
   }
 }

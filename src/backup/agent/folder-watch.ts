@@ -8,29 +8,29 @@ import { MissingKey } from "../objects/encryption.ts";
 import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
 import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
-import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
+import { hasForeignObjects, type AppliedLineage } from "../archive/ancestry.ts";
 import { emptiedHistory } from "../archive/emptied.ts";
 import { choiceAdvice, exactId } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import { noteSurvival } from "./continuation.ts";
+import { recordStillRunning } from "./continuation.ts";
 
 /** How many new objects of each kind are opened. Size alone does not reveal an overwrite with another encryption key. */
-const SAMPLE = 3;
+const SAMPLED_OBJECTS = 3;
 /** An agent with another encryption key counts as gone after this many listings without a new object from it. */
-const RIVAL_LISTINGS = 3;
+const KEY_CONFLICT_LISTINGS = 3;
 
 /** Completes the message "The archive …". */
-export const RIVAL =
+export const KEY_CONFLICT_TEXT =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 export class FolderWatch {
-  /** What the last `lookAtOthers` has found, as fields of the agent's report. */
+  /** What the last `checkOtherHistories` has found, as fields of the agent's report. */
   others: { readonly lostHistory?: string; readonly choice?: string } = {};
   #loggedChoice: string | null = null;
   readonly #store: ObjectStore;
   /** The size and the time of each object of the last listing. */
-  #stamps: ReadonlyMap<string, string> | null = null;
-  #listingsSinceRival = Infinity;
+  #fingerprints: ReadonlyMap<string, string> | null = null;
+  #listingsSinceKeyConflict = Infinity;
   #isRemounted = false;
 
   constructor(store: ObjectStore) {
@@ -38,8 +38,8 @@ export class FolderWatch {
   }
 
   /** Whether another agent is overwriting this agent's objects, using an encryption key that this agent lacks. */
-  get hasRival(): boolean {
-    return this.#listingsSinceRival < RIVAL_LISTINGS;
+  get hasKeyConflict(): boolean {
+    return this.#listingsSinceKeyConflict < KEY_CONFLICT_LISTINGS;
   }
 
   /** Lists the history's folder. Resolves to null if a newly mounted volume lacks `base` or has a diverging history. */
@@ -56,42 +56,42 @@ export class FolderWatch {
     const found = (await readCatalogue(this.#store)).find(({ objects }) =>
       objects.some(({ name }) => name === base),
     );
-    if (found === undefined || hasForeignPart(found, lineage)) return null;
+    if (found === undefined || hasForeignObjects(found, lineage)) return null;
     this.#store.acceptVolume?.();
     this.#isRemounted = true;
     return found;
   }
 
   /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */
-  async findsHarm(listing: readonly ArchiveObject[]): Promise<boolean> {
+  async detectDamage(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
-    const before = this.#stamps;
-    this.#stamps = new Map(objects.map((each) => [each.name, stampOf(each)]));
+    const before = this.#fingerprints;
+    this.#fingerprints = new Map(objects.map((each) => [each.name, fingerprintOf(each)]));
     if (before === null) return false;
     if (this.#isRemounted) {
       this.#isRemounted = false;
       return true;
     }
-    const changed = objects.filter((each) => before.get(each.name) !== stampOf(each));
+    const changed = objects.filter((each) => before.get(each.name) !== fingerprintOf(each));
     const sample = [...Map.groupBy(changed, ({ kind }) => kind).values()].flatMap((all) =>
-      all.slice(-SAMPLE),
+      all.slice(-SAMPLED_OBJECTS),
     );
     const errors = await Promise.all(sample.map(({ name }) => this.#errorOfOpening(name)));
     const isLocked = errors.some((error) => error instanceof MissingKey);
-    this.#listingsSinceRival = isLocked ? 0 : this.#listingsSinceRival + 1;
+    this.#listingsSinceKeyConflict = isLocked ? 0 : this.#listingsSinceKeyConflict + 1;
     const isAltered = ({ name, size }: ArchiveObject): boolean =>
       before.has(name) || size === 0 || size !== (this.#store.uploadedSize?.(name) ?? size);
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
   }
 
   /** Checks whether this cluster started empty in place of an archived one, and whether a restore needs --from-cluster. */
-  async lookAtOthers(
+  async checkOtherHistories(
     parts: AgentParts,
     own: HistoryCatalogue,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
     const { log, archiveArguments = [this.#store.location] } = parts;
-    const all = await noteSurvival(parts, own, isRunning);
+    const all = await recordStillRunning(parts, own, isRunning);
     const lost = own.notes.some(({ kind }) => kind === "origin") ? emptiedHistory(all, own) : null;
     const choice = choiceAdvice(own, all, archiveArguments);
     this.others = {
@@ -117,6 +117,6 @@ export class FolderWatch {
   }
 }
 
-function stampOf({ size, modifiedMs }: ArchiveObject): string {
+function fingerprintOf({ size, modifiedMs }: ArchiveObject): string {
   return `${size} ${modifiedMs}`;
 }

@@ -2,7 +2,7 @@
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import type { Gap } from "../archive/catalogue.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import { markText, timeText } from "../archive/coverage-text.ts";
+import { archivePositionText, isoTimeText } from "../archive/coverage-text.ts";
 
 /** A report names at most this many gaps, and counts the earlier ones. */
 const NAMED_GAPS = 3;
@@ -10,7 +10,7 @@ const NAMED_GAPS = 3;
 const MAX_TIME_MS = 8.64e15;
 
 /** The grace period, beyond one upload interval, for a concurrent agent to upload the log up to this agent's first base. */
-const OTHER_AGENT_MS = 3000;
+const OTHER_AGENT_GRACE_MS = 3000;
 
 /** Tracks the gaps (unrestorable ranges) found in the listings of one history. */
 export class GapWatch {
@@ -28,14 +28,16 @@ export class GapWatch {
   /** Another agent may still be uploading the entries up to this one. */
   get sharedIndex(): LogIndex {
     const { clock, intervalMs } = this.#parts;
-    return clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_MS ? this.#beginning.index : 0;
+    return clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_GRACE_MS
+      ? this.#beginning.index
+      : 0;
   }
 
   beganHistory(index: LogIndex): void {
     this.#beginning = { index, atMs: this.#parts.clock.nowMs() };
   }
 
-  listed(gaps: readonly Gap[], hasBase: boolean): void {
+  recordListing(gaps: readonly Gap[], hasBase: boolean): void {
     this.#gaps = gaps;
     this.areKnown ||= hasBase;
   }
@@ -56,7 +58,7 @@ export class GapWatch {
  * before. `neededIndex` is the first entry that was not uploaded when the listing began; 0: unknown. Another agent may still be
  * uploading the entries up to `sharedIndex`.
  */
-export function certainGaps(
+export function confirmedGaps(
   gaps: readonly Gap[],
   neededIndex: LogIndex,
   sharedIndex: LogIndex,
@@ -80,7 +82,7 @@ function gapsText(all: readonly Gap[], nowMs: number, keepMs: number): string | 
   const end =
     lastMs === Infinity
       ? "when --keep has passed after the next base"
-      : `at ${timeText(Math.min(MAX_TIME_MS, lastMs + keepMs))}, when --keep has passed`;
+      : `at ${isoTimeText(Math.min(MAX_TIME_MS, lastMs + keepMs))}, when --keep has passed`;
   return `has ${count}: it cannot restore ${named}${others}. This report ends ${end}`;
 }
 
@@ -91,8 +93,8 @@ function endMs({ after, before }: Gap): number {
 
 function statesText({ after, before }: Gap): string {
   const ends = [
-    ...(after === null ? [] : [`after ${markText(after)}`]),
-    ...(before === null ? [] : [`before ${markText(before)}`]),
+    ...(after === null ? [] : [`after ${archivePositionText(after)}`]),
+    ...(before === null ? [] : [`before ${archivePositionText(before)}`]),
   ];
   return ends.length === 0 ? "any state" : `the states ${ends.join(" and ")}`;
 }

@@ -2,11 +2,11 @@
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
-import { namedTimes, timeOfEntry } from "../archive/times.ts";
+import { timesForLogName, timeOfEntry } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { Condition } from "./condition.ts";
-import type { HistoryName, Trace } from "../archive/layout.ts";
+import type { ConditionVariable } from "./condition.ts";
+import type { HistoryName, ObjectLineage } from "../archive/layout.ts";
 import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 
 /** The memory limit of the queue. When it is reached, reading pauses and the members retain the log. */
@@ -21,7 +21,7 @@ export interface ReadEntries {
   readonly entries: readonly Entry[];
   readonly revision: number;
   readonly timeMs: number;
-  readonly trace?: Trace;
+  readonly trace?: ObjectLineage;
 }
 
 interface Batch extends ReadEntries {
@@ -36,22 +36,22 @@ export class LogQueue {
   /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
   /** Whether uploads wait for a base. */
-  isHeld = false;
+  awaitsBase = false;
   /** Whether uploads wait until the volume with their base is mounted again. */
   awaitsVolume = false;
   isUploading = false;
-  readonly #condition: Condition;
+  readonly #condition: ConditionVariable;
   readonly #intervalMs: number;
   #batches: Batch[] = [];
   #bytes = 0;
   #flushIndex: LogIndex = 0;
 
-  constructor(condition: Condition, intervalMs: number) {
+  constructor(condition: ConditionVariable, intervalMs: number) {
     this.#intervalMs = intervalMs;
     this.#condition = condition;
   }
 
-  get hasRoom(): boolean {
+  get hasCapacity(): boolean {
     return this.#bytes < MAX_QUEUED_BYTES;
   }
 
@@ -75,7 +75,7 @@ export class LogQueue {
     this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
     this.#bytes += bytes;
     this.nextIndex += entries.length;
-    this.#condition.changed();
+    this.#condition.notifyAll();
   }
 
   /** Drops the entries that are not uploaded. */
@@ -86,7 +86,7 @@ export class LogQueue {
   /** Requests an immediate upload of all entries up to `index`, even if none is a user write. */
   flushThrough(index: LogIndex): void {
     this.#flushIndex = Math.max(this.#flushIndex, index);
-    this.#condition.changed();
+    this.#condition.notifyAll();
   }
 
   /** Uploads queued entries until the backup ends. */
@@ -97,7 +97,7 @@ export class LogQueue {
     const isDue = (): boolean =>
       isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
     while (
-      (await condition.until(() => !this.isHeld && !this.awaitsVolume && isDue())) &&
+      (await condition.until(() => !this.awaitsBase && !this.awaitsVolume && isDue())) &&
       !condition.hasEnded()
     ) {
       if (this.#batches.length === 0) continue;
@@ -105,7 +105,7 @@ export class LogQueue {
       try {
         this.isUploading = true;
         await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
-        condition.changed();
+        condition.notifyAll();
         failures.succeeded();
         await condition.until(isUrgent, startMs + this.#intervalMs - condition.clock.nowMs());
       } catch (error) {
@@ -123,7 +123,7 @@ export class LogQueue {
       ...(trace !== undefined && { trace }),
       entries,
       revision,
-      ...namedTimes(entries.map(timeOfEntry), revision > 0 ? knownMs : 0),
+      ...timesForLogName(entries.map(timeOfEntry), revision > 0 ? knownMs : 0),
     });
     if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);

@@ -13,22 +13,22 @@ import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { Condition } from "./condition.ts";
-import { checksumAfter, waypointAt } from "../../engine/kv/state/lineage.ts";
+import type { ConditionVariable } from "./condition.ts";
+import { checksumAfter, sampleChecksumAt } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
-import { traced } from "../archive/layout.ts";
+import { traceField } from "../archive/layout.ts";
 import { currentState } from "./continuation.ts";
 
 /** How long a member waits for an entry, and when the next member is asked as well. */
 const WAIT_MS = 200;
-const OVERTAKE_MS = 400;
+const HEDGE_AFTER_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
 /** The pause between ReadLog calls, because larger batches cost the member less. */
 const POLL_MS = 50;
 /** How long a leader, or a source that has failed, is not chosen over a working one. */
 const AVOID_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
-const PATIENCE_MS = 3000;
+const FAILURE_GRACE_MS = 3000;
 /** How long all members must be silent before another cluster at their addresses counts as a replacement. */
 const REPLACED_MS = 500;
 
@@ -45,12 +45,12 @@ export class LogReader {
   /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
   successor: string | null = null;
   /** Whether the running checksum has revealed a diverging history although the lineage samples match. */
-  isRefuted = false;
+  hasChecksumMismatch = false;
   /** The most advanced lineage that any member has reported for this history. */
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
   /** The running checksum before the queue's next entry. 0: unknown. */
   #checksum = 0;
-  readonly #condition: Condition;
+  readonly #condition: ConditionVariable;
   readonly #sources: Sources;
   readonly #queue: LogQueue;
   readonly #clusterId: string;
@@ -58,11 +58,11 @@ export class LogReader {
   readonly #inFlight = new Set<Source>();
   readonly #avoidedMs = new WeakMap<Source, number>();
   /** The sources that no longer have the next entry. */
-  readonly #lacking = new Set<Source>();
+  readonly #compactedSources = new Set<Source>();
   #lastError: unknown = null;
 
   constructor(
-    condition: Condition,
+    condition: ConditionVariable,
     sources: Sources,
     queue: LogQueue,
     clusterId: string,
@@ -77,27 +77,27 @@ export class LogReader {
   }
 
   /** Whether no member has the next entry any more. */
-  get hasLostTrack(): boolean {
-    if (this.#lacking.size === 0) return false;
-    const isLate = this.#condition.clock.nowMs() > this.servedMs + PATIENCE_MS;
-    return isLate || this.#sources.all.every((source) => this.#lacking.has(source));
+  get isNextEntryGone(): boolean {
+    if (this.#compactedSources.size === 0) return false;
+    const isLate = this.#condition.clock.nowMs() > this.servedMs + FAILURE_GRACE_MS;
+    return isLate || this.#sources.all.every((source) => this.#compactedSources.has(source));
   }
 
   /** Continues at another entry. With 0, it only keeps `source` up to date. */
   continueAt(index: LogIndex, checksum: number): void {
     this.#queue.continueAt(index);
     this.#checksum = checksum;
-    this.#lacking.clear();
+    this.#compactedSources.clear();
   }
 
-  adopt({ appliedIndex, waypoints }: AppliedLineage): void {
+  setLineage({ appliedIndex, waypoints }: AppliedLineage): void {
     this.lineage = { appliedIndex, waypoints };
   }
 
   /** Takes note of what a member has applied. Throws RaftKvError if that is another history. */
-  follow(member: AppliedLineage): void {
+  advanceLineage(member: AppliedLineage): void {
     if (!this.#agreesWith(member)) throw new RaftKvError("unavailable", "a member has another history");
-    if (member.appliedIndex > this.lineage.appliedIndex) this.adopt(member);
+    if (member.appliedIndex > this.lineage.appliedIndex) this.setLineage(member);
   }
 
   /** Resolves to whether a member with a leader has applied every entry that was read. */
@@ -105,61 +105,61 @@ export class LogReader {
     const { appliedIndex } = this.lineage;
     const asked = this.#sources.all.map((source) => currentState(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
-    if (member === null || this.isRefuted) return false;
+    if (member === null || this.hasChecksumMismatch) return false;
     return member.appliedIndex >= appliedIndex && this.#agreesWith(member);
   }
 
   /** Stops reading, because the cluster has another history, or another cluster has its addresses. */
-  part(successor: string = this.#clusterId): void {
+  stopReading(successor: string = this.#clusterId): void {
     this.successor ??= successor;
-    this.#condition.changed();
+    this.#condition.notifyAll();
   }
 
   #agreesWith({ appliedIndex, waypoints }: AppliedLineage): boolean {
     const index = Math.min(appliedIndex, this.lineage.appliedIndex);
-    return waypointAt(waypoints, index) === waypointAt(this.lineage.waypoints, index);
+    return sampleChecksumAt(waypoints, index) === sampleChecksumAt(this.lineage.waypoints, index);
   }
 
   /** Reads until the backup ends or the cluster is replaced. */
   async run(): Promise<void> {
     const condition = this.#condition;
-    let source = this.#after(null);
+    let source = this.#nextSource(null);
     while (!condition.hasEnded() && this.successor === null) {
-      const { reply } = await this.#overtakable(source);
+      const { reply } = await this.#hedgedRead(source);
       const nowMs = condition.clock.nowMs();
       const hasMore =
         reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
       if (isGood) this.#failures.succeeded();
-      else if (nowMs > this.servedMs + PATIENCE_MS && this.#lacking.size === 0)
+      else if (nowMs > this.servedMs + FAILURE_GRACE_MS && this.#compactedSources.size === 0)
         this.#failures.failed(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
       if (!isGood || reply.isLeader) this.#avoidedMs.set(source, nowMs);
-      if (!isGood) source = this.#after(source);
-      else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#betterThan(source);
-      condition.changed();
+      if (!isGood) source = this.#nextSource(source);
+      else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#preferredSource(source);
+      condition.notifyAll();
       if (!hasMore) await condition.pause(isGood && this.#queue.nextIndex === 0 ? WAIT_MS : POLL_MS);
     }
   }
 
-  /** Reads from `source`, with a null reply after `OVERTAKE_MS`. Entries that arrive later are still queued. */
-  async #overtakable(source: Source): Promise<{ readonly reply: LogReply | null }> {
+  /** Reads from `source`, with a null reply after `HEDGE_AFTER_MS`. Entries that arrive later are still queued. */
+  async #hedgedRead(source: Source): Promise<{ readonly reply: LogReply | null }> {
     const outcome: { reply: LogReply | null } = { reply: null };
     if (this.#inFlight.has(source)) return outcome;
     this.#inFlight.add(source);
     void this.#read(source).then((reply) => {
       outcome.reply = reply;
       this.#inFlight.delete(source);
-      this.#condition.changed();
+      this.#condition.notifyAll();
       return reply;
     });
-    await this.#condition.until(() => !this.#inFlight.has(source), OVERTAKE_MS);
+    await this.#condition.until(() => !this.#inFlight.has(source), HEDGE_AFTER_MS);
     return outcome;
   }
 
   /** Resolves to null if the source cannot serve. */
   async #read(source: Source): Promise<LogReply | null> {
     const queue = this.#queue;
-    const from = queue.hasRoom ? queue.nextIndex : 0;
+    const from = queue.hasCapacity ? queue.nextIndex : 0;
     const knownIndex = this.lineage.appliedIndex;
     const askedMs = this.#condition.clock.nowMs();
     const request = { clusterId: this.#clusterId, from, waitMs: WAIT_MS };
@@ -167,7 +167,7 @@ export class LogReader {
       const reply = await source.call("ReadLog", request, CALL_TIMEOUT_MS);
       if (reply.clusterId !== this.#clusterId) {
         if (
-          source.isGiven &&
+          source.isConfigured &&
           reply.isCurrent &&
           askedMs > this.servedMs + REPLACED_MS &&
           this.#haveOthersFailed(source)
@@ -176,12 +176,12 @@ export class LogReader {
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
       // A lower applied index proves a rollback only if the member is up to date with a leader.
-      if (reply.isCurrent && reply.appliedIndex < knownIndex) this.part();
+      if (reply.isCurrent && reply.appliedIndex < knownIndex) this.stopReading();
       if (!this.#agreesWith(reply) && !this.#agreesWith(await currentState(source, this.#clusterId)))
-        this.part();
-      this.follow(reply);
+        this.stopReading();
+      this.advanceLineage(reply);
       if (reply.isGone) {
-        if (from === queue.nextIndex) this.#lacking.add(source);
+        if (from === queue.nextIndex) this.#compactedSources.add(source);
         this.source ??= source;
         return null;
       }
@@ -206,11 +206,11 @@ export class LogReader {
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
     // Lineage alone misses a VM resumed from a memory snapshot, which writes different entries in the same term.
-    this.isRefuted = runningChecksum !== 0 && runningChecksum !== checksum;
-    if (this.isRefuted) return this.part();
+    this.hasChecksumMismatch = runningChecksum !== 0 && runningChecksum !== checksum;
+    if (this.hasChecksumMismatch) return this.stopReading();
     this.#checksum = checksum;
-    const trace = traced(keys, checksum, waypointAt(waypoints, from + entries.length - 1));
-    this.#lacking.clear();
+    const trace = traceField(keys, checksum, sampleChecksumAt(waypoints, from + entries.length - 1));
+    this.#compactedSources.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) {
       this.caughtUpMs = askedMs;
       this.caughtUpTimeOfDayMs = reply.timeOfDayMs ?? Infinity;
@@ -224,15 +224,15 @@ export class LogReader {
     );
   }
 
-  #after(source: Source | null): Source {
+  #nextSource(source: Source | null): Source {
     const { all } = this.#sources;
     return defined(all[(all.findIndex((each) => each === source) + 1) % all.length], "there is a source");
   }
 
-  #betterThan(source: Source): Source {
+  #preferredSource(source: Source): Source {
     const { all } = this.#sources;
     const sinceMs = this.#condition.clock.nowMs() - AVOID_MS;
     const better = all.find((other) => (this.#avoidedMs.get(other) ?? -Infinity) < sinceMs);
-    return better ?? (all.includes(source) ? source : this.#after(null));
+    return better ?? (all.includes(source) ? source : this.#nextSource(null));
   }
 }

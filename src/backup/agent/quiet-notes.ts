@@ -4,7 +4,7 @@ import { writeNote } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../archive/catalogue.ts";
 import { noteFormat, type HistoryName } from "../archive/layout.ts";
 import type { AgentParts } from "./agent-parts.ts";
-import type { Condition } from "./condition.ts";
+import type { ConditionVariable } from "./condition.ts";
 import { FailureLog } from "./failure-log.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
@@ -15,7 +15,7 @@ const RARE_NOTE_MS = 3_600_000;
 
 export class QuietNotes {
   readonly #parts: AgentParts;
-  readonly #condition: Condition;
+  readonly #condition: ConditionVariable;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #failures: FailureLog;
@@ -24,7 +24,7 @@ export class QuietNotes {
   #hadMany = false;
   #notedMs = -Infinity;
 
-  constructor(parts: AgentParts, condition: Condition, queue: LogQueue, reader: LogReader) {
+  constructor(parts: AgentParts, condition: ConditionVariable, queue: LogQueue, reader: LogReader) {
     this.#parts = parts;
     this.#condition = condition;
     this.#queue = queue;
@@ -50,7 +50,7 @@ export class QuietNotes {
     this.#isNoting = true;
     try {
       const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listEveryMs);
-      const timeMs = this.#confirmed(agentMs);
+      const timeMs = this.#confirmedTimeMs(agentMs);
       if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
       await this.#write(history, end.index, timeMs);
       this.#notedMs = startMs;
@@ -66,14 +66,14 @@ export class QuietNotes {
   async atStop(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
     const index = this.#queue.nextIndex - 1;
-    const timeMs = this.#confirmed(agentMs);
+    const timeMs = this.#confirmedTimeMs(agentMs);
     this.#queue.flushThrough(index);
     if (await this.#condition.until(() => this.#queue.neededIndex > index))
       await this.#write(history, index, timeMs);
   }
 
   /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead cannot overstate the idle period. */
-  #confirmed(agentMs: number): number {
+  #confirmedTimeMs(agentMs: number): number {
     return Math.floor(Math.min(agentMs, this.#reader.caughtUpTimeOfDayMs));
   }
 

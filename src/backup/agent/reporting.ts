@@ -1,7 +1,7 @@
 /** Tells the members how far the archive reaches. The member that gets a report passes it on to the others. */
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
-import type { Condition } from "./condition.ts";
+import type { ConditionVariable } from "./condition.ts";
 import type { FailureLog } from "./failure-log.ts";
 import type { Source } from "./sources.ts";
 
@@ -11,7 +11,7 @@ const REPORT_TIMEOUT_MS = 1000;
 export async function keepReporting(
   report: () => Promise<void>,
   isOver: () => boolean,
-  condition: Condition,
+  condition: ConditionVariable,
   failures: FailureLog,
 ): Promise<void> {
   while (!isOver()) {

@@ -4,12 +4,12 @@ import { defined } from "../../base/assert.ts";
 import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
 import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
 import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
-import { isUnknownCall } from "../../client-core/meaning.ts";
+import { isUnimplemented } from "../../client-core/meaning.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import type { CallOptions } from "../../net/grpc/client/client-call.ts";
+import type { GrpcCallOptions } from "../../net/grpc/client/client-call.ts";
 import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpc } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
@@ -27,7 +27,7 @@ const NONE: ReadonlySet<string> = new Set();
 /** A route to one member, direct or through a frontend. */
 export interface Source {
   /** Whether the address was configured, not discovered. Only a configured address may switch the agent to another cluster. */
-  readonly isGiven: boolean;
+  readonly isConfigured: boolean;
   /** Calls a method of the member's Backup service. Rejects with RaftKvError. */
   call<M extends keyof ServiceRpcs["Backup"]>(
     method: M,
@@ -44,7 +44,7 @@ export interface Sources {
 }
 
 /** What the server at a configured address last reported about itself. */
-interface Found {
+interface EndpointInfo {
   /** The members behind the address if it is a frontend. Empty if the address is treated as a member. */
   readonly memberIds: readonly MemberId[];
   /** The member's cluster id; null for a frontend, or before the first reply. */
@@ -62,11 +62,11 @@ export class RemoteSources implements Sources {
   all: readonly Source[] = [];
   readonly #dialer: Dialer;
   readonly #user: AgentUser | null;
-  readonly #found: Map<string, Found>;
+  readonly #endpoints: Map<string, EndpointInfo>;
   /** The members' client addresses, by cluster id. They are kept even if the configured addresses stop answering. */
   readonly #members = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
-  #followed = "";
+  #followedClusterId = "";
   readonly #transports = new Map<string, DirectTransport>();
   /** One login per address, so that a partitioned or foreign member cannot invalidate the token used for other members. */
   readonly #logins = new Map<string, Login>();
@@ -78,29 +78,32 @@ export class RemoteSources implements Sources {
   constructor(addresses: readonly string[], dialer: Dialer, user: AgentUser | null) {
     this.#dialer = dialer;
     this.#user = user;
-    this.#found = new Map(addresses.map((address) => [address, { memberIds: [], clusterId: null }]));
-    this.#list();
+    this.#endpoints = new Map(addresses.map((address) => [address, { memberIds: [], clusterId: null }]));
+    this.#rebuildSources();
   }
 
   async refresh(): Promise<void> {
     const before = new Map(this.#members);
     const confirmed = new Map<string, ReadonlySet<string>>();
     const search = async (address: string): Promise<void> => {
-      if (this.#found.has(address) && (await this.#isFrontend(address))) return;
+      if (this.#endpoints.has(address) && (await this.#isFrontend(address))) return;
       const reply = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
-      const named = this.#learn(address, reply);
+      const named = this.#learnMembers(address, reply);
       if (reply.isCurrent && named.size > 0)
         confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NONE));
     };
     await askAll(this.#addresses(), search);
-    const wanted = new Set([this.#followed, ...this.#found.values().map(({ clusterId }) => clusterId)]);
+    const wanted = new Set([
+      this.#followedClusterId,
+      ...this.#endpoints.values().map(({ clusterId }) => clusterId),
+    ]);
     for (const [clusterId, known] of this.#members) {
       // Only a member that is up to date shows that another one was removed.
       const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NONE;
       if (wanted.has(clusterId)) this.#members.set(clusterId, known.difference(removed));
       else this.#members.delete(clusterId);
     }
-    this.#list();
+    this.#rebuildSources();
   }
 
   close(): void {
@@ -110,29 +113,29 @@ export class RemoteSources implements Sources {
   async #isFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#probe(address, nativeRpc("FrontEnd", "Status"));
     // The probe resolved the host name again. If it reached another cluster, the cached connection is stale.
-    const before = this.#found.get(address)?.clusterId ?? this.#followed;
+    const before = this.#endpoints.get(address)?.clusterId ?? this.#followedClusterId;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
-    this.#found.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
-    this.#list();
+    this.#endpoints.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
+    this.#rebuildSources();
     return true;
   }
 
   /** Adds the members that a reply names, and returns them. Ignores another cluster at an address that was not given. */
-  #learn(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
+  #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#members.get(clusterId) ?? NONE;
-    if (this.#found.has(address)) this.#found.set(address, { memberIds: [], clusterId });
+    if (this.#endpoints.has(address)) this.#endpoints.set(address, { memberIds: [], clusterId });
     else if (!known.has(address)) return NONE;
     const scheme = this.#dialer.tls === null ? "http://" : "https://";
     const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
     const named = new Set([address, ...others]);
     this.#members.set(clusterId, known.union(named));
-    if (!named.isSubsetOf(known)) this.#list();
+    if (!named.isSubsetOf(known)) this.#rebuildSources();
     return named;
   }
 
   #addresses(): ReadonlySet<string> {
-    return new Set([...this.#found.keys(), ...this.#members.values().flatMap((members) => members)]);
+    return new Set([...this.#endpoints.keys(), ...this.#members.values().flatMap((members) => members)]);
   }
 
   /** Resolves to the error for a member without the Backup service: it is either too old or still starting. */
@@ -144,37 +147,37 @@ export class RemoteSources implements Sources {
       : new RaftKvError("unavailable", `${address} is still starting, or ${tooOld}`);
   }
 
-  #list(): void {
+  #rebuildSources(): void {
     const sources = new Map<string, Source>();
     const add = (address: string, to: MemberId | null): void => {
       const name = `${address} ${to}`;
       const source: Source = this.#sources.get(name) ?? {
-        isGiven: this.#found.has(address),
+        isConfigured: this.#endpoints.has(address),
         call: async (method, request, timeoutMs) => {
           if (method === "ReadLog")
-            this.#followed = (request as Partial<BackupTarget>).clusterId || this.#followed;
+            this.#followedClusterId = (request as Partial<BackupTarget>).clusterId || this.#followedClusterId;
           // A report without "to" goes to all members.
           const args = to === null || method === "ReportArchived" ? request : { ...request, to };
           const reply = await this.#call(address, method, args, timeoutMs);
           // Reconnect after reaching the wrong cluster, because only a new connection resolves the host name again.
           if (
             method === "ReadLog" &&
-            this.#followed !== "" &&
-            (reply as LogReply).clusterId !== this.#followed
+            this.#followedClusterId !== "" &&
+            (reply as LogReply).clusterId !== this.#followedClusterId
           )
             this.#disconnect(address);
           // Learn addresses from every reply, because a member can be replaced between two refreshes.
-          if (method === "ReadLog" && this.#found.get(address)?.clusterId !== null)
-            this.#learn(address, reply as LogReply);
+          if (method === "ReadLog" && this.#endpoints.get(address)?.clusterId !== null)
+            this.#learnMembers(address, reply as LogReply);
           return reply;
         },
       };
       sources.set(name, source);
     };
-    for (const [address, { memberIds }] of this.#found)
+    for (const [address, { memberIds }] of this.#endpoints)
       for (const id of memberIds.length === 0 ? [null] : memberIds) add(address, id);
     const addresses = this.#addresses();
-    for (const address of addresses) if (!this.#found.has(address)) add(address, null);
+    for (const address of addresses) if (!this.#endpoints.has(address)) add(address, null);
     this.#sources = sources;
     this.all = [...sources.values()];
     for (const address of this.#transports.keys()) if (!addresses.has(address)) this.#disconnect(address);
@@ -208,7 +211,7 @@ export class RemoteSources implements Sources {
         this.#authenticate(address, account),
       );
     } catch (error) {
-      throw isUnknownCall(error) ? await this.#whyUnimplemented(address) : error;
+      throw isUnimplemented(error) ? await this.#whyUnimplemented(address) : error;
     }
   }
 
@@ -231,7 +234,7 @@ export class RemoteSources implements Sources {
     return await transport.send(rpc, {}, this.#options(address, SEARCH_TIMEOUT_MS));
   }
 
-  #options(address: string, timeoutMs: number): CallOptions {
+  #options(address: string, timeoutMs: number): GrpcCallOptions {
     return {
       timeoutMs,
       metadata: this.#loginAt(address)?.credentials(this.#dialer.credentials)(address) ?? [],

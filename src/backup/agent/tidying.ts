@@ -2,16 +2,16 @@
 import type { Logger } from "../../base/observability/logger.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
-import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
+import { ArchiveMaintenance } from "../upkeep/archive-upkeep.ts";
 import type { LogQueue } from "./log-queue.ts";
 import { FailureLog } from "./failure-log.ts";
-import type { Condition } from "./condition.ts";
-import { kinshipOf } from "../archive/ancestry.ts";
+import type { ConditionVariable } from "./condition.ts";
+import { checkObjectAncestry } from "../archive/ancestry.ts";
 import type { LogReader } from "./log-reader.ts";
 
 const PAUSE_MS = 120_000;
 
-export interface TidyParts {
+export interface ArchiveMaintenanceParts {
   readonly store: ObjectStore;
   readonly log: Logger;
   /** Returns the time of day, which may be wrong. */
@@ -21,18 +21,18 @@ export interface TidyParts {
 }
 
 /** Runs maintenance until the backup ends. Calls `onFault` after a round that found a new damaged or unreadable object. */
-export async function keepTidying(
-  { store, keepMs, log, wallMs }: TidyParts,
+export async function runArchiveMaintenance(
+  { store, keepMs, log, wallMs }: ArchiveMaintenanceParts,
   { clusterId, branch }: HistoryName,
-  condition: Condition,
+  condition: ConditionVariable,
   { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
   onFault: () => void,
 ): Promise<void> {
-  const upkeep = new ArchiveUpkeep({
+  const maintenance = new ArchiveMaintenance({
     store,
     keepMs,
     log,
-    isForeign: (object) => kinshipOf(object, reader.lineage) === "foreign",
+    isForeign: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
     clock: { wallMs, steadyMs: () => condition.clock.nowMs() },
   });
   const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
@@ -43,11 +43,11 @@ export async function keepTidying(
     // Merge only after a new write, so that an idle cluster causes no merge uploads.
     const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
     if (condition.hasEnded()) return;
-    const { faults } = upkeep;
-    await upkeep.run(clusterId, merges, branch).then(
+    const { faults } = maintenance;
+    await maintenance.run(clusterId, merges, branch).then(
       () => failures.succeeded(),
       (error: unknown) => failures.failed(error),
     );
-    if (upkeep.faults > faults) onFault();
+    if (maintenance.faults > faults) onFault();
   }
 }

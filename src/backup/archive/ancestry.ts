@@ -1,30 +1,31 @@
 /** Compares the histories of an archive with the lineage of a running cluster (rule K5). */
-import { BEFORE_LOAD, waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_LOAD, sampleChecksumAt, type LineageSample } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
 
 /** What a member has applied. */
 export interface AppliedLineage {
   readonly appliedIndex: LogIndex;
-  readonly waypoints: readonly Waypoint[];
+  readonly waypoints: readonly LineageSample[];
 }
 
 /** Checks whether an object belongs to the member's own history. The member must have been up to date after the listing. */
-export function kinshipOf(
+export function checkObjectAncestry(
   object: ArchiveObject,
   { appliedIndex, waypoints }: AppliedLineage,
 ): "own" | "foreign" | "unknown" {
   if (object.index > appliedIndex) return "foreign";
-  const waypoint = waypointAt(waypoints, object.index);
+  const waypoint = sampleChecksumAt(waypoints, object.index);
   if (waypoint === BEFORE_LOAD) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
 
 /** Returns whether a folder has anything outside the member's history. The member must have been up to date after the listing. */
-export function hasForeignPart({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
+export function hasForeignObjects({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
-    quietIndex(notes) > member.appliedIndex || objects.some((each) => kinshipOf(each, member) === "foreign")
+    quietIndex(notes) > member.appliedIndex ||
+    objects.some((each) => checkObjectAncestry(each, member) === "foreign")
   );
 }
 
@@ -38,10 +39,10 @@ export function sharedIndex(
   );
   // Stop at the first foreign object: matching objects may have been added after it, but are not a shared prefix.
   const foreign = objects.findIndex(
-    (each) => each.kind !== "hash" && kinshipOf(each, { appliedIndex, waypoints }) === "foreign",
+    (each) => each.kind !== "hash" && checkObjectAncestry(each, { appliedIndex, waypoints }) === "foreign",
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
-    if (waypointAt(waypoints, each.index) === BEFORE_LOAD) return shared;
+    if (sampleChecksumAt(waypoints, each.index) === BEFORE_LOAD) return shared;
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);

@@ -3,18 +3,18 @@
  * base snapshot includes its uncompacted history, so some revisions before it are readable too.
  */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
-import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
-import { momentOf } from "../../engine/kv/history/moment.ts";
+import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
+import { resolveRevisionTime } from "../../engine/kv/history/moment.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { ChangeBatch, KeysQuery, HistorySource, StoredKey } from "../undo/history-source.ts";
 import { intactPart, replayTo, timeAcrossJumps, endsBeforeTime } from "./archived-state.ts";
-import type { HistoryCatalogue, Span } from "./catalogue.ts";
-import { baseFor, reaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
-import { missingText, markText } from "./coverage-text.ts";
+import type { HistoryCatalogue, RestorableSpan } from "./catalogue.ts";
+import { baseFor, spanReaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
+import { missingText, archivePositionText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
-import { Replay, type ArchiveReading } from "./replay.ts";
-import { confirmUntraced } from "./confirmation.ts";
+import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
+import { confirmLegacyLog } from "./confirmation.ts";
 
 const PAGE_KEYS = 4096;
 const PAGE_BYTES = 1024 * 1024;
@@ -24,29 +24,29 @@ type KeyPoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 /** Reads past revisions from an archive. Calls must not run concurrently, but may run between the pages of an iteration. */
 export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
-  readonly #reading: ArchiveReading;
+  readonly #reading: ArchiveReadContext;
   readonly #cluster: HistoryCatalogue;
   readonly #damaged: DamagedObjects = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
-  #current: Replay | null = null;
+  #current: ArchiveReplay | null = null;
   /** The archive's last revision, cached when no object name has it and a replay had to find it. */
-  #end: Revision | null = null;
+  #lastRevision: Revision | null = null;
   /** The replays that iterations are reading, once per iteration. They must stay open. */
-  readonly #held: Replay[] = [];
+  readonly #replaysInUse: ArchiveReplay[] = [];
 
   /** `warn` receives a message for each incomplete result and each damaged object that was skipped. */
-  constructor(reading: ArchiveReading, cluster: HistoryCatalogue, warn: (warning: string) => void) {
+  constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue, warn: (warning: string) => void) {
     this.#reading = reading;
     this.#cluster = cluster;
     this.#warn = warn;
   }
 
-  async moment(query: MomentQuery): Promise<Moment> {
+  async moment(query: RevisionTimeQuery): Promise<RevisionTime> {
     const nowMs = (this.#reading.wallMs ?? Date.now)();
-    if ("revision" in query ? query.revision > (await this.#newest()) : query.timeMs > nowMs) {
+    if ("revision" in query ? query.revision > (await this.#newestRevision()) : query.timeMs > nowMs) {
       const { revision, timeMs } = this.#cluster.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
-      const newest = await this.#newest();
+      const newest = await this.#newestRevision();
       return { outcome: "future", revision: newest, timeMs: revision === newest ? timeMs : 0 };
     }
     const point: KeyPoint = "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
@@ -57,23 +57,29 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     if (found?.kind === "ambiguous")
       return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
     if (found?.kind === "before") {
-      const oldest = await this.#near({ kind: "revision", revision: 1 });
-      return complete(momentOf(oldest.history(), query, nowMs));
+      const oldest = await this.#replayNear({ kind: "revision", revision: 1 });
+      return complete(resolveRevisionTime(oldest.history(), query, nowMs));
     }
-    const replay = await (found === null ? this.#near(point) : this.#restore(found));
+    const replay = await (found === null ? this.#replayNear(point) : this.#restore(found));
     if (point.kind === "revision") replay.refuseSkipped(point.revision);
     const moment = complete(
-      momentOf(replay.history(), found === null ? query : { revision: replay.mark.revision }, nowMs),
+      resolveRevisionTime(
+        replay.history(),
+        found === null ? query : { revision: replay.mark.revision },
+        nowMs,
+      ),
     );
     // The point is in a gap, not before the archive's start. The restore throws the error that describes the gap.
     if (
       moment.outcome !== "found" &&
-      spanBefore(this.#intact(), point) !== null &&
+      spanBefore(this.#intactCatalogue(), point) !== null &&
       this.#spanOf(point) === null
     )
       await this.#restore(point);
     if (!endsBeforeTime(this.#reading, this.#cluster, point, replay, found?.endMs)) return moment;
-    this.#tell(`the archive ends at ${markText(replay.mark)}. It lacks any write that came later`);
+    this.#warnOnce(
+      `the archive ends at ${archivePositionText(replay.mark)}. It lacks any write that came later`,
+    );
     return { ...moment, outcome: "future" };
   }
 
@@ -84,9 +90,9 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     keysOnly,
     onRevision,
   }: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
-    const revision = asked ?? (await this.#newest());
+    const revision = asked ?? (await this.#newestRevision());
     if (asked === null) onRevision?.(revision);
-    const replay = await this.#at(revision);
+    const replay = await this.#replayAt(revision);
     await using _ = this.#hold(replay);
     let [page, bytes, left] = [[] as StoredKey[], 0, limit];
     for (const version of replay.history().versionsAt(range, revision)) {
@@ -104,7 +110,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
 
   /** Yields the changes in a revision range. Warns about a gap and skips it, unless the query is for one revision. */
   async *changes(query: Omit<ChangesQuery, "cursor">): AsyncGenerator<ChangeBatch> {
-    const last = query.lastRevision || (await this.#newest());
+    const last = query.lastRevision || (await this.#newestRevision());
     // A first revision of 0 requests the whole history, including each key's version at the start of the archive.
     for (let first = query.firstRevision ?? 0; first <= last;) {
       const from = Math.max(1, first);
@@ -112,11 +118,11 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       const readable = first === query.lastRevision ? from : await this.#readableFrom(from);
       if (readable > from && first > 0) {
         const end = Math.min(readable - 1, last);
-        this.#tell(`the archive has a gap: it lacks the changes of the revisions ${from} to ${end}`);
+        this.#warnOnce(`the archive has a gap: it lacks the changes of the revisions ${from} to ${end}`);
         first = readable;
         continue;
       }
-      const replay = first === 0 ? await this.#near(point) : await this.#at(from);
+      const replay = first === 0 ? await this.#replayNear(point) : await this.#replayAt(from);
       await using _ = this.#hold(replay);
       const lastRevision = await this.#extend(replay, from, last);
       if (lastRevision < replay.baseCompactedRevision) return;
@@ -133,51 +139,54 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   async leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null> {
-    const replay = await this.#near({ kind: "revision", revision: revision || (await this.#newest()) }, true);
+    const replay = await this.#replayNear(
+      { kind: "revision", revision: revision || (await this.#newestRevision()) },
+      true,
+    );
     return replay.machine.store.leases.get(lease)?.ttlSeconds ?? null;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#keep(null);
+    return this.#setCurrent(null);
   }
 
-  #intact(): HistoryCatalogue {
+  #intactCatalogue(): HistoryCatalogue {
     return this.#damaged.size === 0 ? this.#cluster : intactPart(this.#cluster, this.#damaged);
   }
 
   /** Returns the span that has the point; null if there is none. */
-  #spanOf(point: KeyPoint): Span | null {
-    const span = spanBefore(this.#intact(), point);
-    return span !== null && reaches(span, point, this.#cluster) ? span : null;
+  #spanOf(point: KeyPoint): RestorableSpan | null {
+    const span = spanBefore(this.#intactCatalogue(), point);
+    return span !== null && spanReaches(span, point, this.#cluster) ? span : null;
   }
 
   /** Resolves to the highest revision that any object shows, also one beyond a gap. */
-  async #newest(): Promise<Revision> {
+  async #newestRevision(): Promise<Revision> {
     const marks = this.#cluster.objects.filter((each) => each.kind !== "hash");
     const named = marks.reduce((most, { revision }) => Math.max(most, revision), 0);
     const last = marks.at(-1);
     const gap = this.#cluster.gaps.find(({ before }) => before === null);
     if (gap !== undefined)
-      this.#tell(
+      this.#warnOnce(
         `the end of the archive cannot be read: ${missingText(this.#cluster.clusterId, gap, this.#cluster.branch)}`,
       );
     if (last?.revision !== 0 || last.index !== this.#cluster.spans.at(-1)?.last.index) return named;
-    this.#end ??= (await this.#restore(null)).machine.revision;
-    return this.#end;
+    this.#lastRevision ??= (await this.#restore(null)).machine.revision;
+    return this.#lastRevision;
   }
 
   /** Resolves to the first revision from `revision` on that is in no gap; Infinity if there is none. Rejects for damage. */
   async #readableFrom(revision: Revision): Promise<Revision> {
     const point = { kind: "revision", revision } as const;
     if (this.#spanOf(point) !== null || this.#damaged.size > 0) return revision;
-    if (this.#intact().spans.every(({ first }) => first.revision < revision)) return Infinity;
-    return Math.max(revision, (await this.#near(point)).baseCompactedRevision);
+    if (this.#intactCatalogue().spans.every(({ first }) => first.revision < revision)) return Infinity;
+    return Math.max(revision, (await this.#replayNear(point)).baseCompactedRevision);
   }
 
   /** Resolves to a replay that can read the revision. */
-  async #at(revision: Revision): Promise<Replay> {
+  async #replayAt(revision: Revision): Promise<ArchiveReplay> {
     const point = { kind: "revision", revision } as const;
-    const replay = await this.#near(point);
+    const replay = await this.#replayNear(point);
     return replay.baseCompactedRevision <= revision ? replay : this.#restore(point);
   }
 
@@ -185,7 +194,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
    * Resolves to a replay that has reached the point. If no span covers it, opens the next base, whose uncompacted
    * history may.
    */
-  async #near(point: KeyPoint, isExact = false): Promise<Replay> {
+  async #replayNear(point: KeyPoint, isExact = false): Promise<ArchiveReplay> {
     const [span, current] = [this.#spanOf(point), this.#current];
     if (span !== null) {
       const isUsable =
@@ -198,66 +207,66 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       }
       return this.#restore(point);
     }
-    const base = this.#intact().spans.find((each) =>
+    const base = this.#intactCatalogue().spans.find((each) =>
       point.kind === "time" ? startTimeMs(each) > point.timeMs : each.first.revision > point.revision,
     )?.bases[0];
     if (base === undefined) return this.#restore(point);
     if (current?.base === base) return current;
-    const replay = await Replay.open(this.#reading, base, this.#damaged);
-    if (replay === null) return this.#near(point);
-    await this.#keep(replay);
+    const replay = await ArchiveReplay.open(this.#reading, base, this.#damaged);
+    if (replay === null) return this.#replayNear(point);
+    await this.#setCurrent(replay);
     return replay;
   }
 
   /** Applies the log up to `last`, but only until the next base: memory then holds no more than after a restore. */
-  async #extend(replay: Replay, from: Revision, last: Revision): Promise<Revision> {
-    const span = this.#intact().spans.findLast(({ first }) => first.index <= replay.base.index);
+  async #extend(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
+    const span = this.#intactCatalogue().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
     if (span !== undefined) await this.#advance(replay, span, point);
     return Math.min(last, replay.machine.revision);
   }
 
-  async #advance(replay: Replay, span: Span, point: KeyPoint): Promise<boolean> {
+  async #advance(replay: ArchiveReplay, span: RestorableSpan, point: KeyPoint): Promise<boolean> {
     const isThere = await replay.advance(span.logs, point, this.#damaged);
-    await confirmUntraced(
+    await confirmLegacyLog(
       { reading: this.#reading, history: this.#cluster, span, damaged: this.#damaged },
       replay,
     );
     return isThere;
   }
 
-  async #restore(point: ArchivePoint | null): Promise<Replay> {
-    await this.#keep(null);
+  async #restore(point: ArchivePoint | null): Promise<ArchiveReplay> {
+    await this.#setCurrent(null);
     const replay = await replayTo(this.#reading, this.#cluster, point, this.#damaged);
-    await this.#keep(replay);
+    await this.#setCurrent(replay);
     return replay;
   }
 
-  async #keep(replay: Replay | null): Promise<void> {
+  async #setCurrent(replay: ArchiveReplay | null): Promise<void> {
     const former = this.#current;
     this.#current = replay;
     await this.#closeIfUnused(former);
     if (replay === null) return;
-    for (const why of this.#damaged.values()) this.#tell(`${why}. Other objects are used instead`);
+    for (const why of this.#damaged.values()) this.#warnOnce(`${why}. Other objects are used instead`);
   }
 
-  #hold(replay: Replay): AsyncDisposable {
-    this.#held.push(replay);
+  #hold(replay: ArchiveReplay): AsyncDisposable {
+    this.#replaysInUse.push(replay);
     return {
       [Symbol.asyncDispose]: () => {
-        this.#held.splice(this.#held.indexOf(replay), 1);
+        this.#replaysInUse.splice(this.#replaysInUse.indexOf(replay), 1);
         return this.#closeIfUnused(replay);
       },
     };
   }
 
-  async #closeIfUnused(replay: Replay | null): Promise<void> {
-    if (replay !== null && replay !== this.#current && !this.#held.includes(replay))
+  async #closeIfUnused(replay: ArchiveReplay | null): Promise<void> {
+    if (replay !== null && replay !== this.#current && !this.#replaysInUse.includes(replay))
       await replay[Symbol.asyncDispose]();
   }
 
-  #tell(text: string | null): void {
+  #warnOnce(text: string | null): void {
     if (text === null || this.#warnings.has(text)) return;
     this.#warnings.add(text);
     this.#warn(text);

@@ -27,18 +27,18 @@ import {
   historyFolder,
   type HistoryName,
   type NoteName,
-  type Trace,
+  type ObjectLineage,
 } from "./layout.ts";
 
 /** The size limit of a log object's entries. It bounds the memory of a reader, which holds several objects. */
 export const LOG_OBJECT_BYTES = 16 * 1024 * 1024;
 
-const ENTRIES = 1;
+const ENTRIES_FIELD = 1;
 
 export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
 
 export interface LogBatch extends HistoryName {
-  readonly trace?: Trace;
+  readonly trace?: ObjectLineage;
   /** One or more consecutive, committed entries. */
   readonly entries: readonly Entry[];
   /** The revision after the last entry; 0 if unknown. */
@@ -85,7 +85,8 @@ export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBat
     "the entries of a log object are consecutive",
   );
   const writer = new MessageWriter();
-  for (const entry of entries.toReversed()) writer.messageField(ENTRIES, () => writeEntry(writer, entry));
+  for (const entry of entries.toReversed())
+    writer.messageField(ENTRIES_FIELD, () => writeEntry(writer, entry));
   const name: LogName = { ...batch, kind: "log", firstIndex, index: firstIndex + entries.length - 1 };
   await store.put(formatObjectName(name), writer.buffer.subarray(writer.start));
   return name;
@@ -103,7 +104,7 @@ export function writeHash(
 }
 
 /** Reads and verifies a log object. Rejects with RaftKvError "corruption" or the store's errors. */
-export async function readLog(
+export async function readLogObject(
   store: ReadableStore,
   { name, firstIndex, index }: Pick<LogObject, "name" | "firstIndex" | "index">,
 ): Promise<readonly Entry[]> {
@@ -112,7 +113,7 @@ export async function readLog(
   const damage = (what: string): RaftKvError =>
     new RaftKvError("corruption", `${store.location}/${name} is damaged: ${what}`);
   try {
-    while (cursor.find(bytesTag(ENTRIES)))
+    while (cursor.find(bytesTag(ENTRIES_FIELD)))
       entries.push(decodeEntry(firstIndex + entries.length, cursor.message()));
   } catch (error) {
     throw error instanceof RaftKvError ? damage(error.message) : error;

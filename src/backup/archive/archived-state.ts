@@ -1,30 +1,30 @@
 /** Restores the state at a point of an archive. A damaged object is skipped if other objects have the same entries. */
 import { RaftKvError } from "../../base/errors.ts";
-import { orClose } from "../../engine/storage/fs/file-system.ts";
+import { closeOnError } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ambiguousTime } from "../undo/history-source.ts";
 import { readCatalogue, readHistoryCatalogue } from "./archive-objects.ts";
-import { historyCatalogueOf, type HistoryCatalogue, type Span } from "./catalogue.ts";
+import { historyCatalogueOf, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
 import {
   baseFor,
   chooseCluster,
   lastKnownIndex,
   pointText,
-  reaches,
+  spanReaches,
   spanBefore,
   type ArchivePoint,
-  originOf,
+  findOriginNote,
 } from "./choice.ts";
-import { atText, coverageText, markText, missingText, timeText } from "./coverage-text.ts";
+import { atFlagValue, coverageText, archivePositionText, missingText, isoTimeText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
-import { Replay, type ArchiveReading } from "./replay.ts";
-import { confirmBefore, confirmUntraced, confirmAcrossGaps } from "./confirmation.ts";
+import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
+import { confirmBefore, confirmLegacyLog, confirmAcrossGaps } from "./confirmation.ts";
 import { entriesAt } from "./times.ts";
 import { quietUntilMs } from "./quiet-time.ts";
-import { noteForks } from "./forks.ts";
+import { markForksDamaged } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
-  readonly replay: Replay;
+  readonly replay: ArchiveReplay;
   /** What the user should know, such as the damaged objects that were avoided. */
   readonly warnings: readonly string[];
 }
@@ -35,7 +35,7 @@ export interface ArchivedState extends AsyncDisposable {
  * point, and with the store's errors.
  */
 export async function openArchivedState(
-  reading: ArchiveReading,
+  reading: ArchiveReadContext,
   clusterId: string | null,
   point: ArchivePoint | null,
 ): Promise<ArchivedState> {
@@ -45,7 +45,7 @@ export async function openArchivedState(
   const damaged: DamagedObjects = new Map();
   const found =
     point?.kind === "time" ? await timeAcrossJumps(reading, cluster, point.timeMs, damaged) : null;
-  if (found?.kind === "before") throw refusalOf(store.location, cluster, new Map(), point, null);
+  if (found?.kind === "before") throw unrestorableError(store.location, cluster, new Map(), point, null);
   if (point !== null && found?.kind === "ambiguous")
     throw ambiguousTime(pointText(point), found.first, found.last);
   const entry = found?.kind === "entry" ? found : null;
@@ -55,15 +55,15 @@ export async function openArchivedState(
   if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
     const quietMs = quietUntilMs(cluster, (reading.wallMs ?? Date.now)());
-    const since = quietMs > replay.mark.timeMs ? ` after ${timeText(quietMs)}` : "";
-    const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more${since}`;
+    const since = quietMs > replay.mark.timeMs ? ` after ${isoTimeText(quietMs)}` : "";
+    const why = `the archive ends at ${archivePositionText(replay.mark)}, and cannot tell whether the cluster wrote more${since}`;
     throw new RaftKvError(
       "failedPrecondition",
       `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.mark.revision}`,
     );
   }
   for (const parent of point === null && clusterId === null ? histories : [])
-    if ((originOf(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
+    if ((findOriginNote(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
       warnings.push(
         `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
       );
@@ -77,7 +77,7 @@ type TimeAcrossJumps =
 
 /** Maps a time to log entries in a history whose clocks have jumped. Resolves to null if they have not. */
 export async function timeAcrossJumps(
-  reading: ArchiveReading,
+  reading: ArchiveReadContext,
   history: HistoryCatalogue,
   timeMs: number,
   damaged: DamagedObjects,
@@ -100,10 +100,10 @@ export async function timeAcrossJumps(
 
 /** Returns whether the point is a time after the last entry, and no agent has seen the cluster quiet until then. */
 export function endsBeforeTime(
-  { wallMs = Date.now }: ArchiveReading,
+  { wallMs = Date.now }: ArchiveReadContext,
   history: HistoryCatalogue,
   point: ArchivePoint,
-  { mark }: Replay,
+  { mark }: ArchiveReplay,
   endMs: number = mark.timeMs,
 ): boolean {
   if (point.kind !== "time" || point.timeMs <= endMs || mark.index < lastKnownIndex(history)) return false;
@@ -124,13 +124,13 @@ export function intactPart(
 
 /** Restores one history up to the point `asked`, or its end for null. Unreadable objects are skipped like damaged ones. */
 export async function replayTo(
-  reading: ArchiveReading,
+  reading: ArchiveReadContext,
   cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
-): Promise<Replay> {
+): Promise<ArchiveReplay> {
   const { store } = reading;
-  await noteForks(store, cluster, damaged);
+  await markForksDamaged(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
   async function* get(name: string): AsyncGenerator<Uint8Array> {
     try {
@@ -145,39 +145,39 @@ export async function replayTo(
     ...reading,
     store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
   };
-  return replayAround(avoiding, cluster, asked, damaged).catch((error: unknown) => {
+  return replaySkippingDamage(avoiding, cluster, asked, damaged).catch((error: unknown) => {
     // Prefer the read error: it may be temporary, so the user must not be advised to restore an earlier state.
     throw unreadable.entries().find(([name]) => damaged.has(name))?.[1] ?? error;
   });
 }
 
-async function replayAround(
-  reading: ArchiveReading,
+async function replaySkippingDamage(
+  reading: ArchiveReadContext,
   cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
-): Promise<Replay> {
+): Promise<ArchiveReplay> {
   const point = asked ?? { kind: "entry", index: lastKnownIndex(cluster) };
   for (let all = cluster; ;) {
     const intact = intactPart(all, damaged);
     const span = spanBefore(intact, point);
-    const refusal = (): RaftKvError => refusalOf(reading.store.location, all, damaged, asked, span);
-    if (span === null || !reaches(span, point, all)) {
+    const refusal = (): RaftKvError => unrestorableError(reading.store.location, all, damaged, asked, span);
+    if (span === null || !spanReaches(span, point, all)) {
       // A listing during a merge can lack both the old objects and the new one.
       if (all !== cluster || all.gaps.length === 0) throw refusal();
-      all = await listedAgain(reading, all, damaged);
+      all = await relistHistory(reading, all, damaged);
       continue;
     }
     const known = damaged.size;
-    const replay = await Replay.open(reading, baseFor(span, point), damaged);
+    const replay = await ArchiveReplay.open(reading, baseFor(span, point), damaged);
     const confirming = { reading, history: all, span, damaged };
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
-      const isThere = await orClose({ close }, async () => {
+      const isThere = await closeOnError({ close }, async () => {
         await confirmBefore(confirming, replay, point);
         const hasReached = await replay.advance(span.logs, point, damaged);
         if (point.kind === "revision" && point.cutsEntry === true) replay.refuseSkipped(point.revision);
-        await confirmUntraced(confirming, replay);
+        await confirmLegacyLog(confirming, replay);
         await confirmAcrossGaps(confirming, replay);
         return hasReached;
       });
@@ -185,13 +185,13 @@ async function replayAround(
       await close();
     }
     if (damaged.size === known) throw refusal();
-    all = await listedAgain(reading, all, damaged);
+    all = await relistHistory(reading, all, damaged);
   }
 }
 
 /** Lists the history again, because an agent may have merged or removed objects. A vanished object may have a replacement. */
-async function listedAgain(
-  { store }: ArchiveReading,
+async function relistHistory(
+  { store }: ArchiveReadContext,
   before: HistoryCatalogue,
   damaged: DamagedObjects,
 ): Promise<HistoryCatalogue> {
@@ -202,12 +202,12 @@ async function listedAgain(
 }
 
 /** Returns the error for a point that cannot be restored. `span` is the last intact span before the point. */
-function refusalOf(
+function unrestorableError(
   location: string,
   all: HistoryCatalogue,
   damaged: DamagedObjects,
   point: ArchivePoint | null,
-  span: Span | null,
+  span: RestorableSpan | null,
 ): RaftKvError {
   const intact = intactPart(all, damaged);
   const what = `${point === null ? "the latest state" : pointText(point)} cannot be restored from ${location}`;
@@ -223,8 +223,8 @@ function refusalOf(
   const ways = [
     span === null
       ? "Nothing before it can be restored"
-      : `The last state before it that can be restored is ${markText(span.last)}: use --at ${atText(span.last)}`,
-    ...(next === undefined ? [] : [`The next one is ${markText(next.first)}`]),
+      : `The last state before it that can be restored is ${archivePositionText(span.last)}: use --at ${atFlagValue(span.last)}`,
+    ...(next === undefined ? [] : [`The next one is ${archivePositionText(next.first)}`]),
   ];
   return new RaftKvError("corruption", `${what}: ${causes.join("; ")}. ${ways.join(". ")}`);
 }

@@ -1,11 +1,11 @@
 /** Loads a base (snapshot-stream.ts) in one pass, as it arrives. */
 import { setImmediate } from "node:timers/promises";
-import type { FileSum } from "../../engine/kv/store/value-segment.ts";
-import { corrupted } from "../../engine/storage/refusal.ts";
+import type { SizeAndChecksum } from "../../engine/kv/store/value-segment.ts";
+import { corruptFileError } from "../../engine/storage/refusal.ts";
 import { loadSegments } from "../../engine/storage/snapshot/checkpoint-loading.ts";
-import { loadSnapshot, SnapshotEnd } from "../../engine/storage/snapshot/snapshot-file.ts";
+import { loadSnapshot, SnapshotEndDetector } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
-import { spoolFileOf, SumCheck, type FilePart } from "../../engine/storage/values/segment-reading.ts";
+import { spoolFileOf, ChecksumVerifier, type FilePart } from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
 /** The files that receive the base's segments. The restored store reads its values from them. */
@@ -22,17 +22,17 @@ export async function loadBase(
   { shared, createOwn }: BaseFiles,
   onBytes: (bytes: number) => void,
 ): Promise<SnapshotContent> {
-  await using pieces = new Pieces(chunks, onBytes);
-  const copy = async (sum: FileSum, file: ScratchFile): Promise<FilePart> => {
+  await using reader = new PrefetchingReader(chunks, onBytes);
+  const copy = async (sum: SizeAndChecksum, file: ScratchFile): Promise<FilePart> => {
     const start = file.size;
-    for (const check = new SumCheck(path, sum); check.missingBytes > 0;) {
-      const piece = await pieces.next(({ length }) => Math.min(length, check.missingBytes));
-      check.add(piece);
-      file.append(piece);
+    for (const check = new ChecksumVerifier(path, sum); check.missingBytes > 0;) {
+      const chunk = await reader.next(({ length }) => Math.min(length, check.missingBytes));
+      check.add(chunk);
+      file.append(chunk);
     }
     return { path, file, start };
   };
-  const content = await loadSnapshot(path, checkpointOf(pieces));
+  const content = await loadSnapshot(path, checkpointOf(reader));
   await loadSegments(content, {
     closesKeys: false,
     keys: (info) => copy(info.keys, shared),
@@ -43,21 +43,21 @@ export async function loadBase(
     },
   });
   // Reading to the end of the stream also verifies the envelope's final checksum.
-  if ((await pieces.next(({ length }) => length)).length > 0)
-    throw corrupted(path, null, "it has bytes after its last segment");
+  if ((await reader.next(({ length }) => length)).length > 0)
+    throw corruptFileError(path, null, "it has bytes after its last segment");
   return content;
 }
 
-async function* checkpointOf(pieces: Pieces): AsyncGenerator<Uint8Array> {
-  for (const end = new SnapshotEnd(); !end.isReached;) {
-    const piece = await pieces.next((bytes) => end.take(bytes));
-    if (piece.length === 0) return;
-    yield piece;
+async function* checkpointOf(reader: PrefetchingReader): AsyncGenerator<Uint8Array> {
+  for (const end = new SnapshotEndDetector(); !end.isReached;) {
+    const chunk = await reader.next((bytes) => end.take(bytes));
+    if (chunk.length === 0) return;
+    yield chunk;
   }
 }
 
 /** Cuts a stream without copying. The next chunk is fetched and decompressed while the last one is used. */
-class Pieces implements AsyncDisposable {
+class PrefetchingReader implements AsyncDisposable {
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #onBytes: (bytes: number) => void;
   #ahead: Promise<IteratorResult<Uint8Array>>;
@@ -81,9 +81,9 @@ class Pieces implements AsyncDisposable {
       await Promise.race([this.#ahead.catch(() => {}), setImmediate()]);
       this.#onBytes((this.#bytes += step.value.length));
     }
-    const piece = this.#rest.subarray(0, wanted(this.#rest));
-    this.#rest = this.#rest.subarray(piece.length);
-    return piece;
+    const chunk = this.#rest.subarray(0, wanted(this.#rest));
+    this.#rest = this.#rest.subarray(chunk.length);
+    return chunk;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

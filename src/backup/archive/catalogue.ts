@@ -11,28 +11,28 @@ import {
   type BaseName,
   type HashName,
   type LogName,
-  type Mark,
+  type ArchivePosition,
   historyFolder,
   type NoteName,
   type ObjectName,
 } from "./layout.ts";
 
 /** An object of the listing. `size` is in bytes, as stored. */
-export interface Listed {
+export interface ListedObject {
   readonly name: string;
   readonly size: number;
   readonly modifiedMs?: number;
 }
 
-export type BaseObject = BaseName & Listed;
-export type LogObject = LogName & Listed;
-export type HashObject = HashName & Listed;
+export type BaseObject = BaseName & ListedObject;
+export type LogObject = LogName & ListedObject;
+export type HashObject = HashName & ListedObject;
 export type ArchiveObject = BaseObject | LogObject | HashObject;
 
 /** A part of the log in which the state after every entry can be restored. */
-export interface Span {
-  readonly first: Mark;
-  readonly last: Mark;
+export interface RestorableSpan {
+  readonly first: ArchivePosition;
+  readonly last: ArchivePosition;
   /** The base snapshots, oldest first. Never empty: the oldest is at `first`. */
   readonly bases: readonly BaseObject[];
   /** The log objects with an entry after `first`, sorted by first index. They may overlap. */
@@ -42,9 +42,9 @@ export interface Span {
 /** States that cannot be restored, although the archive has something later. */
 export interface Gap {
   /** The last restorable state before the gap, or null. */
-  readonly after: Mark | null;
+  readonly after: ArchivePosition | null;
   /** The next state that can be restored; null: there is none. */
-  readonly before: Mark | null;
+  readonly before: ArchivePosition | null;
   /** The range of entries that no object has. null if `after` is null, because then a base is what is missing. */
   readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
   /** The log objects in the gap, which no base leads to. */
@@ -55,9 +55,9 @@ export interface Gap {
 export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
-  readonly notes: readonly (NoteName & Listed)[];
+  readonly notes: readonly (NoteName & ListedObject)[];
   /** The restorable spans, oldest first. An agent resumes at the end of the last span. */
-  readonly spans: readonly Span[];
+  readonly spans: readonly RestorableSpan[];
   readonly gaps: readonly Gap[];
   /** All objects, by their (last) index. */
   readonly objects: readonly ArchiveObject[];
@@ -65,8 +65,8 @@ export interface HistoryCatalogue {
 }
 
 /** Returns the histories of a listing, sorted by end time. Throws NewerFormatError. */
-export function catalogueOf(listing: readonly Listed[]): readonly HistoryCatalogue[] {
-  const named = listing.flatMap((listed): (ObjectName & Listed)[] => {
+export function catalogueOf(listing: readonly ListedObject[]): readonly HistoryCatalogue[] {
+  const named = listing.flatMap((listed): (ObjectName & ListedObject)[] => {
     const parsed = parseObjectName(listed.name);
     return parsed === null ? [] : [{ ...parsed, ...listed }];
   });
@@ -92,7 +92,7 @@ export function historyCatalogueOf(
     (a, b) => a.index - b.index || (a.modifiedMs ?? 0) - (b.modifiedMs ?? 0) || (a.name < b.name ? -1 : 1),
   );
   const logs = objects.filter((each) => each.kind === "log").toSorted((a, b) => a.firstIndex - b.firstIndex);
-  const spans: Span[] = [];
+  const spans: RestorableSpan[] = [];
   let bases = objects.filter((each) => each.kind === "base");
   for (let base = bases[0]; base !== undefined; base = bases[0]) {
     const span = spanFrom(base, bases, logs);
@@ -102,7 +102,7 @@ export function historyCatalogueOf(
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
   // Log before the first base is a gap only if a hash shows that an earlier base existed. Otherwise that base's upload
   // failed.
-  const hadBase = ({ index }: Mark): boolean =>
+  const hadBase = ({ index }: ArchivePosition): boolean =>
     objects.some((each) => each.kind === "hash" && each.index < index);
   const gaps = gapsOf(spans, logs, Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes))).filter(
     ({ after, before }) => after !== null || before === null || hadBase(before),
@@ -115,7 +115,11 @@ export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 
-function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: readonly LogObject[]): Span {
+function spanFrom(
+  base: BaseObject,
+  allBases: readonly BaseObject[],
+  allLogs: readonly LogObject[],
+): RestorableSpan {
   const logs: LogObject[] = [];
   let reached = base.index;
   for (const log of allLogs) {
@@ -137,7 +141,11 @@ function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: re
 }
 
 /** Returns the gaps around the spans. `lastIndex` may come from a hash object, which is stored only after its entry. */
-function gapsOf(spans: readonly Span[], logs: readonly LogObject[], lastIndex: LogIndex): readonly Gap[] {
+function gapsOf(
+  spans: readonly RestorableSpan[],
+  logs: readonly LogObject[],
+  lastIndex: LogIndex,
+): readonly Gap[] {
   return [...spans, null].flatMap((next, at): Gap[] => {
     const [after, before] = [spans[at - 1]?.last ?? null, next?.first ?? null];
     const stranded = logs.filter(
@@ -151,7 +159,7 @@ function gapsOf(spans: readonly Span[], logs: readonly LogObject[], lastIndex: L
 }
 
 /** Returns the stored size of the newest base, and of the log after it. A new base is due when the second reaches the first. */
-export function sizesSinceBase({ bases, logs }: Span): {
+export function sizesSinceBase({ bases, logs }: RestorableSpan): {
   readonly baseBytes: number;
   readonly logBytes: number;
 } {

@@ -1,7 +1,7 @@
 /** Says which history to choose where a restore of the latest state needs --from-cluster (rule K7). */
 import { quotedCommand } from "../../health/command-text.ts";
 import type { HistoryCatalogue } from "./catalogue.ts";
-import { candidatesOf } from "./choice.ts";
+import { candidateHistories } from "./choice.ts";
 import { historyFolder } from "./layout.ts";
 
 /** Returns the id "CLUSTER.BRANCH", which stays unambiguous if the cluster gets more histories. */
@@ -22,7 +22,7 @@ export function choiceAdvice(
   archiveArguments: readonly string[],
 ): string | null {
   const isOther = (each: HistoryCatalogue): boolean => exactId(each) !== exactId(running);
-  if (!candidatesOf(all, null, 0).some(isOther)) return null;
+  if (!candidateHistories(all, null, 0).some(isOther)) return null;
   const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
   return (
     `has several histories, so a restore of the running cluster needs --from-cluster ${exactId(running)}, as in ` +

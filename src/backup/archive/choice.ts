@@ -2,11 +2,17 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type BaseObject, type HistoryCatalogue, type Span, quietIndex, type Listed } from "./catalogue.ts";
-import { coverageText, timeText, keysOf } from "./coverage-text.ts";
+import {
+  type BaseObject,
+  type HistoryCatalogue,
+  type RestorableSpan,
+  quietIndex,
+  type ListedObject,
+} from "./catalogue.ts";
+import { coverageText, isoTimeText, lastKeyCount } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
-import { hasJumps, mayInclude, timesOf } from "./times.ts";
-import { isImpossible } from "../../engine/kv/history/time-search.ts";
+import { hasClockJumps, mayInclude, timesOf } from "./times.ts";
+import { isImpossibleTime } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
   /** The state after the entry that made this revision. `cutsEntry` drops that entry's later revisions, which ends the replay. */
@@ -16,7 +22,7 @@ export type ArchivePoint =
   | { readonly kind: "entry"; readonly index: LogIndex };
 
 export function pointText(point: ArchivePoint): string {
-  if (point.kind === "time") return timeText(point.timeMs);
+  if (point.kind === "time") return isoTimeText(point.timeMs);
   return point.kind === "revision" ? `revision ${point.revision}` : `entry ${point.index}`;
 }
 
@@ -46,10 +52,10 @@ export function chooseCluster(
     );
   }
   const named = namedHistories(clusters, clusterId);
-  const found = candidatesOf(named, point, nowMs);
+  const found = candidateHistories(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
     const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
-    if (!isNamed) checkOwnTime(found[0], clusterId === null ? known : named, point, nowMs);
+    if (!isNamed) checkTimeIsUnambiguous(found[0], clusterId === null ? known : named, point, nowMs);
     return found[0];
   }
   const what = point === null ? "the latest state" : pointText(point);
@@ -78,10 +84,10 @@ export function namedHistories(
 }
 
 /** Returns the note that records where `child` diverged from `parent`. Of several notes, the lowest index wins. */
-export function originOf(
+export function findOriginNote(
   child: HistoryCatalogue,
   parent: HistoryCatalogue,
-): (OriginName & Listed) | undefined {
+): (OriginName & ListedObject) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
     .filter((each) => each.parent === historyFolder(parent));
@@ -98,33 +104,33 @@ function replaces(
   other: HistoryCatalogue,
   all: readonly HistoryCatalogue[],
 ): boolean {
-  const origin = originOf(child, other);
-  if (origin === undefined || originOf(other, child)?.parentIndex === 0) return false;
+  const origin = findOriginNote(child, other);
+  if (origin === undefined || findOriginNote(other, child)?.parentIndex === 0) return false;
   const parents = all.filter(
-    (each) => each.clusterId !== child.clusterId && (originOf(child, each)?.index ?? 0) > 0,
+    (each) => each.clusterId !== child.clusterId && (findOriginNote(child, each)?.index ?? 0) > 0,
   );
-  const isEmpty = keysOf(other) === 0 && !hasRevision(other, (each) => each > 1);
+  const isEmpty = lastKeyCount(other) === 0 && !hasRevision(other, (each) => each > 1);
   const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
   const isGivenUp = parents.includes(other) || (isSuccessor && isEmpty);
   return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 
 /** Returns whether a history is known to have run after a later one had begun. */
-function hasRunBeside(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
-  const endIndex = originOf(later, history)?.parentIndex || Infinity;
-  return originOf(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
+function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
+  const endIndex = findOriginNote(later, history)?.parentIndex || Infinity;
+  return findOriginNote(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
 /** Returns whether `child` may have made `revision` after diverging. An entry makes at most one revision: the rest is a bump. */
-function mayHaveMade(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
-  const [shared, first] = [originOf(child, parent)?.index ?? 0, child.spans[0]?.first];
+function mayHaveMadeRevision(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
+  const [shared, first] = [findOriginNote(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
 /** Returns whether the object names show that a history has reached the point by this entry. */
 export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint, index: LogIndex): boolean {
   if (point.kind === "entry") return point.index <= index;
-  if (point.kind === "time" && hasJumps({ objects }, Infinity)) return false;
+  if (point.kind === "time" && hasClockJumps({ objects }, Infinity)) return false;
   const last = objects.filter((each) => each.kind !== "hash").findLast((each) => each.index <= index);
   return (
     last !== undefined &&
@@ -133,7 +139,7 @@ export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint
 }
 
 /** Returns the histories that a point can mean. */
-export function candidatesOf(
+export function candidateHistories(
   clusters: readonly HistoryCatalogue[],
   point: ArchivePoint | null,
   nowMs: number,
@@ -151,24 +157,26 @@ export function candidatesOf(
     return reaching
       .filter((history) =>
         covering.some(
-          (other) => other.clusterId === history.clusterId || mayHaveMade(history, other, point.revision),
+          (other) =>
+            other.clusterId === history.clusterId || mayHaveMadeRevision(history, other, point.revision),
         ),
       )
       .filter(
         (child) =>
-          !covering.some((parent) => isBeforeEntry(parent, point, originOf(child, parent)?.index ?? 0)),
+          !covering.some((parent) => isBeforeEntry(parent, point, findOriginNote(child, parent)?.index ?? 0)),
       );
   }
-  const writing = writingAt(clusters, point.timeMs, nowMs);
+  const writing = historiesActiveAt(clusters, point.timeMs, nowMs);
   // A concurrent history is a candidate too: it may have been idle at that time, or its objects may have expired.
   const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
-    hasRunBeside(each, other) ||
-    (hasRunBeside(other, each) && !isBeforeEntry(other, point, originOf(each, other)?.index ?? 0));
+    hasRunConcurrently(each, other) ||
+    (hasRunConcurrently(other, each) &&
+      !isBeforeEntry(other, point, findOriginNote(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
 /** Throws RaftKvError "failedPrecondition" for a time at which another history may have run, or this one had not begun. */
-function checkOwnTime(
+function checkTimeIsUnambiguous(
   history: HistoryCatalogue,
   all: readonly HistoryCatalogue[],
   point: ArchivePoint | null,
@@ -177,13 +185,13 @@ function checkOwnTime(
   if (point?.kind !== "time") return;
   const { timeMs } = point;
   const isShared = (other: HistoryCatalogue): boolean =>
-    isBeforeEntry(other, point, originOf(history, other)?.index ?? 0);
-  const running = candidatesOf(all, point, nowMs).filter((each) => each !== history && !isShared(each));
-  const earlier = (lifeAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
+    isBeforeEntry(other, point, findOriginNote(history, other)?.index ?? 0);
+  const running = candidateHistories(all, point, nowMs).filter((each) => each !== history && !isShared(each));
+  const earlier = (activityAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
     .filter((each) => each.kind === "origin")
     .filter((origin) => origin.parentIndex > 0 && beganMs(origin) > timeMs);
   const successors = all.filter((each) => {
-    const origin = originOf(each, history);
+    const origin = findOriginNote(each, history);
     return origin !== undefined && origin.parentIndex > 0 && beganMs(origin) <= timeMs;
   });
   const others = new Set([
@@ -199,21 +207,21 @@ function checkOwnTime(
 }
 
 /** Returns an origin note's time by the agent's clock, or by the storage's clock if the former is impossible. */
-function beganMs({ timeMs, modifiedMs }: OriginName & Listed): number {
-  return modifiedMs && isImpossible(timeMs, modifiedMs) ? modifiedMs : timeMs;
+function beganMs({ timeMs, modifiedMs }: OriginName & ListedObject): number {
+  return modifiedMs && isImpossibleTime(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
 
-function writingAt(
+function historiesActiveAt(
   clusters: readonly HistoryCatalogue[],
   timeMs: number,
   nowMs: number,
 ): readonly HistoryCatalogue[] {
-  if (clusters.some((each) => hasJumps(each, nowMs))) {
+  if (clusters.some((each) => hasClockJumps(each, nowMs))) {
     const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
-    .map((each) => lifeAt(each, timeMs))
+    .map((each) => activityAt(each, timeMs))
     .filter(({ seenMs }) => seenMs > 0)
     .toSorted((a, b) => b.seenMs - a.seenMs || Number(b.hasWritten) - Number(a.hasWritten));
   if (latest === undefined) return [];
@@ -224,7 +232,7 @@ function writingAt(
 }
 
 /** A history's activity relative to a queried time, judging by object names. */
-interface Life {
+interface HistoryActivity {
   readonly history: HistoryCatalogue;
   /** The history's latest timestamp up to the queried time; 0 if it has none. */
   readonly seenMs: number;
@@ -233,7 +241,7 @@ interface Life {
   readonly goesOn: boolean;
 }
 
-function lifeAt(history: HistoryCatalogue, timeMs: number): Life {
+function activityAt(history: HistoryCatalogue, timeMs: number): HistoryActivity {
   const { objects, notes } = history;
   const times = [...timesOf(objects), ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : []))];
   return {
@@ -247,14 +255,14 @@ function lifeAt(history: HistoryCatalogue, timeMs: number): Life {
 }
 
 /** Returns the earliest time that can be restored from a span; Infinity if it has no times. */
-export function startTimeMs({ first, bases, logs }: Span): number {
+export function startTimeMs({ first, bases, logs }: RestorableSpan): number {
   if (first.timeMs > 0) return first.timeMs;
   const times = [...bases.map(({ timeMs }) => timeMs), ...logs.map(({ firstTimeMs }) => firstTimeMs)];
   return times.reduce((least, time) => (time > 0 ? Math.min(least, time) : least), Infinity);
 }
 
 /** Returns the last span that begins at or before the point; null if there is none. */
-export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): Span | null {
+export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): RestorableSpan | null {
   const found = spans.findLast((span) => {
     if (point.kind === "time") return startTimeMs(span) <= point.timeMs;
     return point.kind === "entry" ? span.first.index <= point.index : span.first.revision <= point.revision;
@@ -263,7 +271,11 @@ export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): Sp
 }
 
 /** Returns whether a span that begins before the point reaches it. `all` has the damaged objects, too. */
-export function reaches({ last, logs }: Span, point: ArchivePoint, all: HistoryCatalogue): boolean {
+export function spanReaches(
+  { last, logs }: RestorableSpan,
+  point: ArchivePoint,
+  all: HistoryCatalogue,
+): boolean {
   if (point.kind === "entry") return point.index <= last.index;
   if (point.kind === "revision")
     return (
@@ -278,7 +290,7 @@ export function reaches({ last, logs }: Span, point: ArchivePoint, all: HistoryC
 }
 
 /** Returns the newest base that is not after the point, or else the oldest. */
-export function baseFor({ bases }: Span, point: ArchivePoint): BaseObject {
+export function baseFor({ bases }: RestorableSpan, point: ArchivePoint): BaseObject {
   const isBefore = ({ index, revision, timeMs }: BaseObject): boolean => {
     if (point.kind === "entry") return index <= point.index;
     // The revision must be strictly lower: a base at the same revision may have later changes of users and leases.

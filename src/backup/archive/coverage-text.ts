@@ -1,25 +1,25 @@
 /** How messages describe what an archive covers. Times are in UTC, in a form that --at accepts. */
-import type { HistoryCatalogue, Gap, Span } from "./catalogue.ts";
-import { paddedIndex, type Mark, historyFolder, type HistoryName } from "./layout.ts";
+import type { HistoryCatalogue, Gap, RestorableSpan } from "./catalogue.ts";
+import { paddedIndex, type ArchivePosition, historyFolder, type HistoryName } from "./layout.ts";
 
-export function timeText(timeMs: number): string {
+export function isoTimeText(timeMs: number): string {
   return new Date(timeMs).toISOString();
 }
 
 /** Returns text such as "2026-03-01T14:05:00.000Z (revision 12)". */
-export function markText({ index, revision, timeMs, mayBeLater }: Mark): string {
+export function archivePositionText({ index, revision, timeMs, mayBeLater }: ArchivePosition): string {
   const place =
     revision === 0 ? `entry ${index}` : `revision ${revision}${mayBeLater === true ? " or later" : ""}`;
-  return timeMs === 0 ? place : `${timeText(timeMs)} (${place})`;
+  return timeMs === 0 ? place : `${isoTimeText(timeMs)} (${place})`;
 }
 
 /** Returns the argument of --at that restores the state. */
-export function atText({ revision, timeMs, mayBeLater }: Mark): string {
-  return mayBeLater === true && timeMs > 0 ? timeText(timeMs) : `${revision}`;
+export function atFlagValue({ revision, timeMs, mayBeLater }: ArchivePosition): string {
+  return mayBeLater === true && timeMs > 0 ? isoTimeText(timeMs) : `${revision}`;
 }
 
-export function spanText({ first, last }: Span): string {
-  return `${markText(first)} to ${markText(last)}`;
+export function restorableSpanText({ first, last }: RestorableSpan): string {
+  return `${archivePositionText(first)} to ${archivePositionText(last)}`;
 }
 
 /** Returns how --from-cluster names a history. */
@@ -28,7 +28,7 @@ export function historyId({ clusterId, branch = 1 }: HistoryName): string {
 }
 
 /** Returns the latest key count recorded in an object name; null in an archive of release 0.3. */
-export function keysOf({ objects }: HistoryCatalogue): number | null {
+export function lastKeyCount({ objects }: HistoryCatalogue): number | null {
   return (
     objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??
     null
@@ -37,9 +37,9 @@ export function keysOf({ objects }: HistoryCatalogue): number | null {
 
 export function coverageText(history: HistoryCatalogue): string {
   const end = history.spans.at(-1)?.last.index ?? Infinity;
-  const keys = keysOf({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
+  const keys = lastKeyCount({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
   const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";
-  const spans = history.spans.map(spanText).join(", and ") || "no base";
+  const spans = history.spans.map(restorableSpanText).join(", and ") || "no base";
   return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}${rest}`;
 }
 

@@ -1,7 +1,7 @@
 /** Detects a cluster that started empty in place of one with keys, as after the loss of all volumes (rule K7). */
 import type { HistoryCatalogue } from "./catalogue.ts";
-import { originOf } from "./choice.ts";
-import { keysOf } from "./coverage-text.ts";
+import { findOriginNote } from "./choice.ts";
+import { lastKeyCount } from "./coverage-text.ts";
 
 /** Returns the last history with keys that `own` has replaced without its data; null if there is none, or `own` has no base yet. */
 export function emptiedHistory(
@@ -12,11 +12,11 @@ export function emptiedHistory(
   // More revisions than entries mean that the cluster started from a snapshot, such as one that etcdutl restored.
   if (base === undefined || base.revision > base.index + 1) return null;
   const others = all.filter(({ clusterId }) => clusterId !== own.clusterId);
-  if (others.some((other) => (originOf(own, other)?.index ?? 0) > 0)) return null;
+  if (others.some((other) => (findOriginNote(own, other)?.index ?? 0) > 0)) return null;
   const lost = others.filter(
     (other) =>
       follows(own, other) &&
-      (keysOf(other) ?? 0) > (base.trace?.keys ?? 0) &&
+      (lastKeyCount(other) ?? 0) > (base.trace?.keys ?? 0) &&
       other.objects.some((each) => each.kind !== "hash" && each.revision > base.revision),
   );
   return lost.find((other) => !lost.some((later) => follows(later, other))) ?? null;
@@ -24,5 +24,8 @@ export function emptiedHistory(
 
 /** Returns whether `later` began after `earlier`, which no agent has seen running since. */
 function follows(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
-  return (originOf(later, earlier)?.parentIndex ?? 0) > 0 && originOf(earlier, later)?.parentIndex !== 0;
+  return (
+    (findOriginNote(later, earlier)?.parentIndex ?? 0) > 0 &&
+    findOriginNote(earlier, later)?.parentIndex !== 0
+  );
 }

@@ -1,10 +1,10 @@
 /** Finds a folder that has the objects of two histories, as after an archive was copied over another one (rule K5). */
 import { nullIfExpected } from "../../base/errors.ts";
-import { readLog, type ReadableStore } from "./archive-objects.ts";
-import type { HistoryCatalogue, Listed } from "./catalogue.ts";
-import { continues, type DamagedObjects } from "./log-reading.ts";
+import { readLogObject, type ReadableStore } from "./archive-objects.ts";
+import type { HistoryCatalogue, ListedObject } from "./catalogue.ts";
+import { logContinuesState, type DamagedObjects } from "./log-reading.ts";
 
-export function twoHistories(one: Listed, other: Listed): string {
+export function mixedHistoriesText(one: ListedObject, other: ListedObject): string {
   return `${one.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
 }
 
@@ -13,7 +13,7 @@ export function twoHistories(one: Listed, other: Listed): string {
  * that overlap the end of an object with a different lineage sample. Resolves to true if all of those were readable and
  * no fork was found.
  */
-export async function noteForks(
+export async function markForksDamaged(
   store: ReadableStore,
   { objects }: HistoryCatalogue,
   damaged: DamagedObjects,
@@ -28,15 +28,15 @@ export async function noteForks(
     const within = new Map(traced.slice(first, at).map((each) => [each.trace?.waypoint, each]));
     within.delete(log.trace?.waypoint);
     if (within.size === 0) continue;
-    const entries = await readLog(store, log).catch(nullIfExpected);
+    const entries = await readLogObject(store, log).catch(nullIfExpected);
     hasReadAll &&= entries !== null;
     if (entries === null) continue;
     const other = within
       .values()
-      .find(({ index, trace }) => !continues(log, entries, index, trace?.checksum));
+      .find(({ index, trace }) => !logContinuesState(log, entries, index, trace?.checksum));
     if (other === undefined) continue;
     forkIndex = log.firstIndex;
-    const why = twoHistories(log, other);
+    const why = mixedHistoriesText(log, other);
     for (const { name, index } of objects) if (index >= forkIndex) damaged.set(name, why);
   }
   return hasReadAll && forkIndex === Infinity;

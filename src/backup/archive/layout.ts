@@ -28,7 +28,7 @@ export interface HistoryName {
 }
 
 /** The lineage (kv/state/lineage.ts) after the last entry of an object. */
-export interface Trace {
+export interface ObjectLineage {
   /** The number of keys. Valid only if the object's revision is known. */
   readonly keys: number;
   readonly checksum: number;
@@ -36,12 +36,16 @@ export interface Trace {
 }
 
 /** Returns the `trace` field for an object name, or no field for a state without a lineage. */
-export function traced(keys: number, checksum: number, waypoint: number): { readonly trace?: Trace } {
+export function traceField(
+  keys: number,
+  checksum: number,
+  waypoint: number,
+): { readonly trace?: ObjectLineage } {
   return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
 }
 
 /** The state of a cluster after an entry. `revision` and `timeMs` are 0 if they are unknown. */
-export interface Mark {
+export interface ArchivePosition {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
@@ -49,17 +53,17 @@ export interface Mark {
   readonly mayBeLater?: boolean;
 }
 
-export interface BaseName extends Mark, HistoryName {
+export interface BaseName extends ArchivePosition, HistoryName {
   readonly kind: "base";
-  readonly trace?: Trace;
+  readonly trace?: ObjectLineage;
   /** Distinguishes several bases at the same index. */
   readonly checksum: string;
 }
 
 /** The name of a log object. `index`, `revision` and `timeMs` describe its last entry. */
-export interface LogName extends Mark, HistoryName {
+export interface LogName extends ArchivePosition, HistoryName {
   readonly kind: "log";
-  readonly trace?: Trace;
+  readonly trace?: ObjectLineage;
   readonly firstIndex: LogIndex;
   readonly firstTimeMs: number;
 }
@@ -169,7 +173,7 @@ export function parseObjectName(name: string): ObjectName | null {
   if (kind === "quiet") return { kind, ...note, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;
-  const common = { ...history, ...traced(keys, checksum, waypoint) };
+  const common = { ...history, ...traceField(keys, checksum, waypoint) };
   if (kind === "base")
     return { kind, ...common, index: a, revision: b, timeMs: c, checksum: fields[3] ?? "" };
   if (a > b) return null;

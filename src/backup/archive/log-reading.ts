@@ -1,6 +1,6 @@
-import { isDamage, RaftKvError } from "../../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
-import { readLog, type ReadableStore } from "./archive-objects.ts";
+import { readLogObject, type ReadableStore } from "./archive-objects.ts";
 import type { LogObject } from "./catalogue.ts";
 import { checksumAfter } from "../../engine/kv/state/lineage.ts";
 
@@ -16,7 +16,7 @@ const AHEAD_BYTES = 8 * 1024 * 1024;
  * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
  * first entry. A damaged one is noted, and an overlapping one is used instead. Other store errors propagate.
  */
-export async function* entriesAfter(
+export async function* archivedEntriesAfter(
   store: ReadableStore,
   logs: readonly LogObject[],
   index: LogIndex,
@@ -26,15 +26,15 @@ export async function* entriesAfter(
   let [reached, checksum] = [index, firstChecksum];
   let chain = chainOf(logs, reached, damaged);
   let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
-  const hasRoom = (): boolean =>
+  const canPrefetch = (): boolean =>
     ahead.length < AHEAD_OBJECTS &&
     ahead.reduce((sum, { log }) => sum + log.size, 0) < AHEAD_BYTES &&
     (ahead.at(-1)?.log.index ?? reached) - reached < AHEAD_ENTRIES;
   for (;;) {
-    while (hasRoom()) {
+    while (canPrefetch()) {
       const { value: log } = chain.next();
       if (log === undefined) break;
-      const entries = readLog(store, log);
+      const entries = readLogObject(store, log);
       // Avoid an unhandled rejection if the prefetched object is never needed.
       entries.catch(() => {});
       ahead.push({ log, entries });
@@ -44,10 +44,10 @@ export async function* entriesAfter(
     let entries: readonly Entry[];
     try {
       entries = await next.entries;
-      if (!continues(next.log, entries, reached, checksum))
+      if (!logContinuesState(next.log, entries, reached, checksum))
         throw new RaftKvError("corruption", `${store.location}/${next.log.name} continues another history`);
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
       damaged.set(next.log.name, error.message);
       [chain, ahead] = [chainOf(logs, reached, damaged), []];
       continue;
@@ -58,7 +58,7 @@ export async function* entriesAfter(
 }
 
 /** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. A `checksum` of 0 means unknown. */
-export function continues(
+export function logContinuesState(
   log: LogObject,
   entries: readonly Entry[],
   index: LogIndex,

@@ -4,10 +4,13 @@ import { readHistoryCatalogue, type ReadableStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";
 import { parseObjectName } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
-import type { ArchiveReading } from "./replay.ts";
+import type { ArchiveReadContext } from "./replay.ts";
 
 /** Resolves to why the archive cannot be restored; to null if it can. Rejects with RaftKvError if that could not be found out. */
-export async function proveArchive(reading: ArchiveReading, baseName: string): Promise<string | null> {
+export async function testRestoreArchive(
+  reading: ArchiveReadContext,
+  baseName: string,
+): Promise<string | null> {
   const base = parseObjectName(baseName);
   if (base?.kind !== "base")
     throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);

@@ -7,7 +7,7 @@ import { lastKnownIndex } from "./choice.ts";
 const LIST_BUCKET_MS = 30_000;
 const LIST_DIRECTORY_MS = 3000;
 /** The time allowed for an agent to list the archive, query a member and upload a note. */
-const NOTING_MS = 5000;
+const NOTE_UPLOAD_MS = 5000;
 const POLL_MS = 1000;
 
 /** Returns how often an agent lists an archive. While the cluster is quiet, a note follows each listing. */
@@ -24,7 +24,7 @@ export function quietUntilMs(history: HistoryCatalogue, nowMs: number): number {
     .reduce((most, { timeMs, modifiedMs = Infinity }) => Math.max(most, Math.min(timeMs, modifiedMs)), 0);
 }
 
-export interface Waiting {
+export interface CoverageWaitOptions {
   readonly wallMs: () => number;
   readonly pause: (ms: number) => Promise<void>;
   /** Called once, before the first pause. */
@@ -35,9 +35,9 @@ export interface Waiting {
 export async function awaitCoverage(
   store: ReadableStore,
   timeMs: number,
-  { wallMs, pause, onWait }: Waiting,
+  { wallMs, pause, onWait }: CoverageWaitOptions,
 ): Promise<void> {
-  const silenceMs = listingIntervalMs(store.location) + NOTING_MS;
+  const silenceMs = listingIntervalMs(store.location) + NOTE_UPLOAD_MS;
   // Wait two rounds, because an agent skips a note if a write arrives during its listing.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: HistoryCatalogue): boolean => {

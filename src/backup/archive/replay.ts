@@ -1,7 +1,7 @@
 /** Runs the state machine of a member over a base and the entries after it. */
-import { isDamage, RaftKvError } from "../../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import { reportLongWork } from "../../base/long-work.ts";
-import { tooOld } from "../../engine/kv/cluster-version.ts";
+import { tooOldError } from "../../engine/kv/cluster-version.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -10,20 +10,20 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, Term } from "../../engine/raft/entry.ts";
-import { unusable, withoutAdvice } from "../../engine/storage/refusal.ts";
+import { unusableFileError, withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
 import type { ReadableStore } from "./archive-objects.ts";
 import { loadBase } from "./base-loading.ts";
 import type { BaseObject, LogObject } from "./catalogue.ts";
 import type { ArchivePoint } from "./choice.ts";
-import type { Mark } from "./layout.ts";
-import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
+import type { ArchivePosition } from "./layout.ts";
+import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
 import { cutAfter } from "./step-cutting.ts";
 
 /** An archive that is being read. */
-export interface ArchiveReading {
+export interface ArchiveReadContext {
   readonly store: ReadableStore;
   /** The directory for the restored values. It needs free space for a base and the log after it. */
   readonly directory: string;
@@ -38,14 +38,14 @@ export interface ArchiveReading {
 }
 
 /** A state restored from an archive. Compactions are applied, because they affect later entries, but they discard no history. */
-export class Replay implements AsyncDisposable {
+export class ArchiveReplay implements AsyncDisposable {
   readonly machine = new KvStateMachine();
   readonly base: BaseObject;
   /** The store has every change from this revision on. */
   readonly baseCompactedRevision: Revision;
   /** The last entry at which a hash of the cluster has confirmed the replay; 0: none. */
   confirmedIndex = 0;
-  readonly #reading: ArchiveReading;
+  readonly #reading: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
   readonly #file: ScratchFile;
   readonly #files: AsyncDisposable;
@@ -59,7 +59,7 @@ export class Replay implements AsyncDisposable {
   #takeover: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
-    reading: ArchiveReading,
+    reading: ArchiveReadContext,
     base: BaseObject,
     content: SnapshotContent,
     file: ScratchFile,
@@ -78,10 +78,10 @@ export class Replay implements AsyncDisposable {
 
   /** Loads a base. Resolves to null, and adds it to `damaged`, if it is damaged. Store and scratch file errors propagate. */
   static async open(
-    reading: ArchiveReading,
+    reading: ArchiveReadContext,
     base: BaseObject,
     damaged: DamagedObjects,
-  ): Promise<Replay | null> {
+  ): Promise<ArchiveReplay | null> {
     const path = `${reading.store.location}/${base.name}`;
     await using files = new AsyncDisposableStack();
     const create = async (keepsName: boolean): Promise<ScratchFile> =>
@@ -96,15 +96,15 @@ export class Replay implements AsyncDisposable {
       );
       if (content.clusterId !== base.clusterId || content.info.position.index !== base.index)
         throw new RaftKvError("corruption", `${path} does not have the state that its name says`);
-      return new Replay(reading, base, content, shared, files.move());
+      return new ArchiveReplay(reading, base, content, shared, files.move());
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
       damaged.set(base.name, withoutAdvice(error.message));
       return null;
     }
   }
 
-  get mark(): Mark {
+  get mark(): ArchivePosition {
     return { index: this.machine.appliedIndex, revision: this.machine.revision, timeMs: this.machine.timeMs };
   }
 
@@ -124,7 +124,7 @@ export class Replay implements AsyncDisposable {
     if (this.#isAt(point)) return true;
     const { machine } = this;
     machine.store.compact(this.#compactedRevision);
-    for await (const entries of entriesAfter(
+    for await (const entries of archivedEntriesAfter(
       this.#reading.store,
       logs,
       machine.appliedIndex,
@@ -193,7 +193,7 @@ export class Replay implements AsyncDisposable {
   }
 
   /** Applies a standby's replication step, spilling to disk as it goes, because a step can be as large as the store. */
-  #takeStep(index: number, command: Command): void {
+  #applyStandbyStep(index: number, command: Command): void {
     const { machine } = this;
     const { isStandby } = machine.clusterInfo;
     for (let result = machine.begin(index, command); result === null; result = machine.resume())
@@ -205,18 +205,19 @@ export class Replay implements AsyncDisposable {
   #apply({ index, term, payload }: Entry, command: Command | null): void {
     this.#formerRevision = this.machine.revision;
     if (command === null) this.machine.skip(index);
-    else if (command.kind === "standby") this.#takeStep(index, command);
+    else if (command.kind === "standby") this.#applyStandbyStep(index, command);
     else this.machine.apply(index, command);
     this.#term = term;
     this.#compactedRevision = this.machine.store.compactedRevision;
     if (payload.kind === "configuration") this.#configuration = payload.configuration;
     // Stop at an unsupported cluster version, because this release could misread the entries after it.
-    const unsupported = command?.kind === "clusterInfo" ? tooOld(this.machine.clusterInfo.version) : null;
-    if (unsupported !== null) throw unusable(this.#reading.store.location, unsupported.message);
+    const unsupported =
+      command?.kind === "clusterInfo" ? tooOldError(this.machine.clusterInfo.version) : null;
+    if (unsupported !== null) throw unusableFileError(this.#reading.store.location, unsupported.message);
   }
 }
 
-function report({ onProgress }: ArchiveReading, text: string): void {
+function report({ onProgress }: ArchiveReadContext, text: string): void {
   reportLongWork();
   onProgress?.(text);
 }

@@ -93,7 +93,7 @@ export class ScratchFile implements ReadFile {
       for (const bytes of spool.unwritten(0)) {
         extents.push({ offset: spool.writtenBytes, position: this.size });
         this.append(bytes);
-        spool.wrote(spool.writtenBytes + bytes.length);
+        spool.markWritten(spool.writtenBytes + bytes.length);
       }
     }
   }

@@ -4,7 +4,7 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { itemsIn } from "../../engine/kv/standby/items.ts";
-import { continues, everyItem } from "../../engine/kv/standby/take-step.ts";
+import { stepMatchesStore, everyItem } from "../../engine/kv/standby/take-step.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
@@ -15,7 +15,7 @@ export function cutAfter(revision: Revision, command: Command | null, store: Rev
   if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
   // Do not truncate a step that the cluster refused: its prefix alone might be accepted.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
-  if (!hasParts || !complete(continues(store, step))) return null;
+  if (!hasParts || !complete(stepMatchesStore(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));
   const items = itemsThrough(revision, Buffer.concat([...parts, step.items]));
   return { ...command, step: { ...step, items, parts: 0, users: "" } };

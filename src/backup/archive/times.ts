@@ -5,23 +5,28 @@
  */
 import { nullIfExpected } from "../../base/errors.ts";
 import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
-import { isImpossible, timeAfter, TimeSearch, type Candidates } from "../../engine/kv/history/time-search.ts";
+import {
+  isImpossibleTime,
+  timeAfter,
+  TimeSearch,
+  type CandidatePositions,
+} from "../../engine/kv/history/time-search.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import type { ReadableStore } from "./archive-objects.ts";
-import { quietIndex, type ArchiveObject, type HistoryCatalogue, type Span } from "./catalogue.ts";
-import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
+import { quietIndex, type ArchiveObject, type HistoryCatalogue, type RestorableSpan } from "./catalogue.ts";
+import { archivedEntriesAfter, type DamagedObjects } from "./log-reading.ts";
 
 /** A sentinel for `firstTimeMs` in a log object's name: the clocks were set back within the object. */
-const STEPS_BACK = 1;
+const CLOCK_SET_BACK = 1;
 
 /** Returns the times for the name of a log object, from those of its parts. `knownMs` is the time after its last entry, or 0. */
-export function namedTimes(
+export function timesForLogName(
   times: readonly number[],
   knownMs: number = 0,
 ): { readonly firstTimeMs: number; readonly timeMs: number } {
   const known = times.filter((each) => each > 0);
   const timeMs = knownMs || known.reduce((a, b) => timeAfter(a, b), 0);
-  return { firstTimeMs: stepsBack(known) ? STEPS_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
+  return { firstTimeMs: stepsBack(known) ? CLOCK_SET_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
 }
 
 /** Returns 0 for an entry without a time. */
@@ -46,18 +51,18 @@ function stepsBack(times: readonly number[]): boolean {
 }
 
 /** Returns whether the names of a cluster's objects show a wrong clock. */
-export function hasJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
+export function hasClockJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
   const times = timesOf(objects);
-  return stepsBack(times) || times.some((each) => each === STEPS_BACK || isImpossible(each, nowMs));
+  return stepsBack(times) || times.some((each) => each === CLOCK_SET_BACK || isImpossibleTime(each, nowMs));
 }
 
 /** Returns how much time the log after the newest base covers, in either direction. Only a newer base lets that log expire. */
-export function timeSinceBase({ bases, logs }: Span): number {
+export function timeSinceBase({ bases, logs }: RestorableSpan): number {
   const { index = 0 } = bases.at(-1) ?? {};
   const later = logs.filter((log) => log.index > index);
   const times = later
     .flatMap((log) => [log.firstIndex > index ? log.firstTimeMs : (bases.at(-1)?.timeMs ?? 0), log.timeMs])
-    .filter((each) => each > STEPS_BACK);
+    .filter((each) => each > CLOCK_SET_BACK);
   return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
 }
 
@@ -79,8 +84,8 @@ export async function entriesAt(
   timeMs: number,
   nowMs: number,
   damaged: DamagedObjects,
-): Promise<(Candidates & { readonly endMs: number }) | null> {
-  if (!hasJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))) return null;
+): Promise<(CandidatePositions & { readonly endMs: number }) | null> {
+  if (!hasClockJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))) return null;
   const search = new TimeSearch(timeMs);
   /** For each gap, the last entry before it and the index of the base after it. */
   const gaps: { readonly after: number; readonly base: number }[] = [];
@@ -92,7 +97,7 @@ export async function entriesAt(
       reached = base.index;
       reachedMs = base.timeMs;
       search.add(reached, reachedMs);
-      for await (const entries of entriesAfter(store, logs, reached, damaged)) {
+      for await (const entries of archivedEntriesAfter(store, logs, reached, damaged)) {
         for (const entry of entries) {
           const entryMs = timeOfEntry(entry);
           search.add((reached = entry.index), entryMs && (reachedMs = timeAfter(reachedMs, entryMs)));
@@ -123,8 +128,8 @@ async function hidesJump(
     .flatMap(({ logs }) => logs)
     .findLast(({ firstTimeMs }) => firstTimeMs > 0 && firstTimeMs <= timeMs);
   if (log === undefined) return false;
-  const entries = await Array.fromAsync(entriesAfter(store, [log], log.firstIndex - 1, new Map())).catch(
-    nullIfExpected,
-  );
+  const entries = await Array.fromAsync(
+    archivedEntriesAfter(store, [log], log.firstIndex - 1, new Map()),
+  ).catch(nullIfExpected);
   return entries !== null && stepsBack(entries.flat().map(timeOfEntry));
 }

@@ -2,16 +2,16 @@
  * Verifies that an archive can be restored: reads every object, applies every entry, and compares the states with the
  * stored hashes and with each later base.
  */
-import { isDamage } from "../../base/errors.ts";
+import { isCorruptionError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { readHistoryCatalogue, readHash, readLog } from "./archive-objects.ts";
+import { readHistoryCatalogue, readHash, readLogObject } from "./archive-objects.ts";
 import { intactPart } from "./archived-state.ts";
 import type { HistoryCatalogue, HashObject, LogObject } from "./catalogue.ts";
-import { markText } from "./coverage-text.ts";
-import type { Mark } from "./layout.ts";
+import { archivePositionText } from "./coverage-text.ts";
+import type { ArchivePosition } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
-import { Replay, type ArchiveReading } from "./replay.ts";
-import { noteForks } from "./forks.ts";
+import { ArchiveReplay, type ArchiveReadContext } from "./replay.ts";
+import { markForksDamaged } from "./forks.ts";
 
 export interface Verification {
   /** What can be restored, without the damaged objects. */
@@ -20,14 +20,14 @@ export interface Verification {
   readonly problems: readonly string[];
   /** How many restored states have the hash that came from the cluster, and the last of them. */
   readonly matches: number;
-  readonly lastMatch: Mark | null;
+  readonly lastMatch: ArchivePosition | null;
   /** The last state that can be restored; null: there is none. */
-  readonly last: (Mark & { readonly keys: number; readonly hash: string }) | null;
+  readonly last: (ArchivePosition & { readonly keys: number; readonly hash: string }) | null;
 }
 
 /** Verifies one history, holding one state at a time. Damage is reported in the result, and other errors reject. */
 export async function verifyCluster(
-  reading: ArchiveReading,
+  reading: ArchiveReadContext,
   listed: HistoryCatalogue,
 ): Promise<Verification> {
   // Retry if a "damaged" object has vanished: an agent may have merged it, and the replacement must be verified.
@@ -45,16 +45,16 @@ const MAX_ATTEMPTS = 3;
 
 class Verifier {
   readonly damaged: DamagedObjects = new Map();
-  readonly #reading: ArchiveReading;
+  readonly #reading: ArchiveReadContext;
   readonly #cluster: HistoryCatalogue;
   readonly #logs: readonly LogObject[];
   /** The objects that were read to their end. */
   readonly #checked = new Set<string>();
   readonly #differences: string[] = [];
-  readonly #matches: Mark[] = [];
+  readonly #matches: ArchivePosition[] = [];
   #last: Verification["last"] = null;
 
-  constructor(reading: ArchiveReading, cluster: HistoryCatalogue) {
+  constructor(reading: ArchiveReadContext, cluster: HistoryCatalogue) {
     const { store } = reading;
     const checked = this.#checked;
     async function* get(name: string): AsyncGenerator<Uint8Array> {
@@ -72,15 +72,15 @@ class Verifier {
   }
 
   async run(): Promise<Verification> {
-    await noteForks(this.#reading.store, this.#cluster, this.damaged);
+    await markForksDamaged(this.#reading.store, this.#cluster, this.damaged);
     const bases = intactPart(this.#cluster, this.damaged).objects.filter((each) => each.kind === "base");
-    let replay: Replay | null = null;
+    let replay: ArchiveReplay | null = null;
     try {
       for (const base of bases) {
         if (replay !== null) await this.#advance(replay, base.index);
-        const next = await Replay.open(this.#reading, base, this.damaged);
+        const next = await ArchiveReplay.open(this.#reading, base, this.damaged);
         if (next === null) continue;
-        const former: Replay | null = replay;
+        const former: ArchiveReplay | null = replay;
         replay = next;
         await former?.[Symbol.asyncDispose]();
         if (this.#last?.index === base.index) this.#compare(this.#last, next.hash(), base.name);
@@ -100,7 +100,7 @@ class Verifier {
   }
 
   /** Replays up to `index`. Compares only the last stored hash on the way, because hashing is slow and a divergence persists. */
-  async #advance(replay: Replay, index: LogIndex): Promise<void> {
+  async #advance(replay: ArchiveReplay, index: LogIndex): Promise<void> {
     const from = replay.mark.index;
     const span = intactPart(this.#cluster, this.damaged).spans.findLast(({ first }) => first.index <= from);
     const end = Math.min(index, span?.last.index ?? from);
@@ -118,7 +118,7 @@ class Verifier {
   }
 
   #compare(
-    { index, revision, timeMs, hash }: Mark & { readonly hash: string },
+    { index, revision, timeMs, hash }: ArchivePosition & { readonly hash: string },
     expected: string,
     name: string,
   ): void {
@@ -126,7 +126,7 @@ class Verifier {
     if (hash === expected) return void this.#matches.push(mark);
     const path = `${this.#reading.store.location}/${name}`;
     this.#differences.push(
-      `the state at ${markText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
+      `the state at ${archivePositionText(mark)} has the hash ${hash}, but ${path} has ${expected}`,
     );
   }
 
@@ -138,7 +138,7 @@ class Verifier {
       onProgress?.(`reading ${object.name}`);
       await this.#unlessDamaged<unknown>(
         object.name,
-        object.kind === "log" ? readLog(store, object) : readHash(store, object),
+        object.kind === "log" ? readLogObject(store, object) : readHash(store, object),
       );
     }
   }
@@ -147,7 +147,7 @@ class Verifier {
     try {
       return await reading;
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
       this.damaged.set(name, error.message);
       return null;
     }

@@ -17,7 +17,7 @@ import {
   sortedByName,
   type ObjectContent,
   type ObjectStore,
-  type StoredObject,
+  type ObjectInfo,
   ReplacedArchive,
 } from "./object-store.ts";
 
@@ -117,7 +117,7 @@ export class DirectoryStore implements ObjectStore {
     }
   }
 
-  async list(prefix: string): Promise<readonly StoredObject[]> {
+  async list(prefix: string): Promise<readonly ObjectInfo[]> {
     return sortedByName(await this.#onVolume("list", prefix, () => this.#walk("", prefix)));
   }
 
@@ -136,7 +136,7 @@ export class DirectoryStore implements ObjectStore {
     return join(this.#root, name);
   }
 
-  async #walk(folder: string, prefix: string): Promise<readonly StoredObject[]> {
+  async #walk(folder: string, prefix: string): Promise<readonly ObjectInfo[]> {
     const names = ((await readdir(join(this.#root, folder)).catch(nullIfAbsent)) ?? [])
       .map((entry) => folder + entry)
       // Only root may read the lost+found of a volume.

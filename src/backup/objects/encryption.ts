@@ -6,7 +6,7 @@
 import { hash, hkdfSync } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import { decodeText } from "../../base/text-encoding.ts";
+import { decodeTextFile } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 
 const AGE_SIGNATURE = "age-encryption.org/v1\n";
@@ -47,7 +47,7 @@ export class ArchiveKey {
       throw new RaftKvError("invalidArgument", "give the name of a file with the key, not the key itself");
     }
     const bytes = await readKeyFile(file);
-    return ArchiveKey.parse(file, decodeText(bytes));
+    return ArchiveKey.parse(file, decodeTextFile(bytes));
   }
 
   static async parse(file: string, text: string): Promise<ArchiveKey> {
@@ -164,20 +164,20 @@ function noKey(path: string): MissingKey {
   return new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
 }
 
-export async function* encrypted(
+export async function* encryptStream(
   key: ArchiveKey,
   content: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
   const { start, fileKey } = await key.newHeader();
   yield start;
-  yield* payload("encrypt", fileKey, start.subarray(-NONCE_BYTES), reader, (cause) => {
+  yield* cipherPayload("encrypt", fileKey, start.subarray(-NONCE_BYTES), reader, (cause) => {
     throw cause;
   });
 }
 
 /** Yields the content of an age file. `path` is for errors. */
-export async function* decrypted(
+export async function* decryptStream(
   key: ArchiveKey | null,
   reader: ChunkReader,
   path: string,
@@ -193,11 +193,11 @@ export async function* decrypted(
     const message = `the key in ${key.file} does not open ${path}: it was encrypted with another key`;
     throw new MissingKey(message);
   }
-  yield* payload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
+  yield* cipherPayload("decrypt", fileKey, await reader.read(NONCE_BYTES), reader, refuse);
 }
 
 /** Encrypts or decrypts the rest of `reader`. The nonce of a chunk is its number, and a byte that marks the last chunk. */
-async function* payload(
+async function* cipherPayload(
   operation: "encrypt" | "decrypt",
   fileKey: Uint8Array,
   nonce: Uint8Array,

@@ -13,14 +13,14 @@ import { createHash } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { ChunkReader } from "./chunk-reader.ts";
 import {
-  decrypted,
-  encrypted,
+  decryptStream,
+  encryptStream,
   isEncrypted,
   type ArchiveKey,
   isForOtherKeys,
   MissingKey,
 } from "./encryption.ts";
-import type { ObjectContent, ObjectStore, StoredObject } from "./object-store.ts";
+import type { ObjectContent, ObjectStore, ObjectInfo } from "./object-store.ts";
 
 const SKIPPABLE_MAGIC = 0x184d2a5b;
 const FRAME_HEAD_BYTES = 8;
@@ -59,9 +59,9 @@ export class EnvelopeStore implements ObjectStore {
   }
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
-    const frames = packed(name, content, this.#smallBytes);
-    const chunks = this.#key === null ? frames : encrypted(this.#key, frames);
-    return this.#store.put(name, this.#measured(name, chunks), expectedBytes);
+    const frames = packEnvelope(name, content, this.#smallBytes);
+    const chunks = this.#key === null ? frames : encryptStream(this.#key, frames);
+    return this.#store.put(name, this.#recordSize(name, chunks), expectedBytes);
   }
 
   newHandle(): EnvelopeStore {
@@ -80,9 +80,9 @@ export class EnvelopeStore implements ObjectStore {
     const path = `${this.location}/${name}`;
     await using stored = new ChunkReader(this.#store.get(name));
     await using frames = (await isEncrypted(stored))
-      ? new ChunkReader(decrypted(this.#key, stored, path))
+      ? new ChunkReader(decryptStream(this.#key, stored, path))
       : null;
-    yield* unpacked(frames ?? stored, name, path, this.#smallBytes);
+    yield* unpackEnvelope(frames ?? stored, name, path, this.#smallBytes);
   }
 
   async hasOtherKeys(name: string): Promise<boolean> {
@@ -95,7 +95,7 @@ export class EnvelopeStore implements ObjectStore {
     }
   }
 
-  list(prefix: string): Promise<readonly StoredObject[]> {
+  list(prefix: string): Promise<readonly ObjectInfo[]> {
     return this.#store.list(prefix);
   }
 
@@ -103,7 +103,7 @@ export class EnvelopeStore implements ObjectStore {
     return this.#store.delete(name);
   }
 
-  async *#measured(name: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  async *#recordSize(name: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     let size = 0;
     for await (const chunk of chunks) {
       size += chunk.length;
@@ -114,19 +114,23 @@ export class EnvelopeStore implements ObjectStore {
   }
 }
 
-async function* packed(name: string, content: ObjectContent, smallBytes: number): AsyncGenerator<Uint8Array> {
+async function* packEnvelope(
+  name: string,
+  content: ObjectContent,
+  smallBytes: number,
+): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
   const head = skippableFrame(Buffer.from(SIGNATURE), Buffer.of(VERSION), Buffer.from(name));
   let checksum = checksumOf(head);
   let unsent = [head];
   const append = (frame: Buffer, contentLength: number): void => {
-    const lengths = numbers(frame.length, contentLength);
+    const lengths = uint32Pair(frame.length, contentLength);
     checksum = checksumOf(checksum, lengths, frame);
     unsent.push(skippableFrame(lengths, checksum), frame);
   };
   while (!(await reader.isAtEnd())) {
     const block = await reader.read(BLOCK_BYTES);
-    append(await compressed(block, smallBytes), block.length);
+    append(await compressBlock(block, smallBytes), block.length);
     // A short last block is sent together with the end frame, so that a small object takes one write.
     if (block.length < BLOCK_BYTES) break;
     yield Buffer.concat(unsent);
@@ -136,7 +140,7 @@ async function* packed(name: string, content: ObjectContent, smallBytes: number)
   yield Buffer.concat(unsent);
 }
 
-async function* unpacked(
+async function* unpackEnvelope(
   reader: ChunkReader,
   name: string,
   path: string,
@@ -166,18 +170,18 @@ async function* unpacked(
     // Only now is the head known to be intact. So a later version must keep the layout of the first checksum.
     if (isFirst) checkHead(head, name, path);
     if (frame.length === 0) break;
-    const block = await decompressed(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);
+    const block = await decompressBlock(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);
     if (block?.length !== lengths.readUInt32LE(4)) throw damage("is altered: a block cannot be decompressed");
     yield block;
   }
   if (!(await reader.isAtEnd())) throw damage("is altered: it has bytes after its end");
 }
 
-async function compressed(block: Buffer, smallBytes: number): Promise<Buffer> {
+async function compressBlock(block: Buffer, smallBytes: number): Promise<Buffer> {
   return (block.length <= smallBytes ? Bun.zstdCompressSync : Bun.zstdCompress)(block, ZSTD_OPTIONS);
 }
 
-async function decompressed(frame: Buffer, length: number, smallBytes: number): Promise<Buffer> {
+async function decompressBlock(frame: Buffer, length: number, smallBytes: number): Promise<Buffer> {
   return (length <= smallBytes ? Bun.zstdDecompressSync : Bun.zstdDecompress)(frame);
 }
 
@@ -196,10 +200,10 @@ function checkHead(head: Buffer, name: string, path: string): void {
 
 function skippableFrame(...parts: readonly Buffer[]): Buffer {
   const length = parts.reduce((sum, part) => sum + part.length, 0);
-  return Buffer.concat([numbers(SKIPPABLE_MAGIC, length), ...parts]);
+  return Buffer.concat([uint32Pair(SKIPPABLE_MAGIC, length), ...parts]);
 }
 
-function numbers(first: number, second: number): Buffer {
+function uint32Pair(first: number, second: number): Buffer {
   const bytes = Buffer.alloc(8);
   bytes.writeUInt32LE(first, 0);
   bytes.writeUInt32LE(second, 4);

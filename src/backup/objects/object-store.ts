@@ -1,7 +1,7 @@
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 
-export interface StoredObject {
+export interface ObjectInfo {
   /** The path relative to the archive, such as "a/log/1-9". */
   readonly name: string;
   /** The stored size in bytes, after compression and encryption. */
@@ -29,7 +29,7 @@ export interface ObjectStore {
   /** Yields the content. The iteration throws MissingObject if there is no such object. */
   get(name: string): AsyncIterable<Uint8Array>;
   /** Returns the objects whose names begin with `prefix`, at any depth, sorted by name. It may miss those that change meanwhile. */
-  list(prefix: string): Promise<readonly StoredObject[]>;
+  list(prefix: string): Promise<readonly ObjectInfo[]>;
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
   /**
@@ -68,7 +68,7 @@ export function assertObjectName(name: string): void {
   assert(isObjectName(name), `${JSON.stringify(name)} is not the name of an object`);
 }
 
-export function sortedByName(objects: readonly StoredObject[]): readonly StoredObject[] {
+export function sortedByName(objects: readonly ObjectInfo[]): readonly ObjectInfo[] {
   return objects.toSorted((a, b) => (a.name < b.name ? -1 : 1));
 }
 

@@ -1,9 +1,9 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { meaningIn, isUnknownCall, isCompacted } from "../../client-core/meaning.ts";
+import { classifyError, isUnimplemented, isCompacted } from "../../client-core/meaning.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
 import type { HistoryCalls } from "../../cli-client/history.ts";
-import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
+import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import { countGarbage } from "../garbage.ts";
@@ -25,7 +25,7 @@ export const MAX_PAGE_BYTES: number = 2 * PAGE_BYTES;
 /** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
-const GROWTH = 8;
+const PAGE_GROWTH_FACTOR = 8;
 
 /** The revisions that a cluster has not compacted. */
 export class ClusterHistorySource implements HistorySource {
@@ -41,11 +41,11 @@ export class ClusterHistorySource implements HistorySource {
     this.#history = history;
   }
 
-  async moment(query: MomentQuery): Promise<Moment> {
+  async moment(query: RevisionTimeQuery): Promise<RevisionTime> {
     try {
       return await this.#history.moment(query);
     } catch (error) {
-      if (!isUnknownCall(error) || !("revision" in query)) throw error;
+      if (!isUnimplemented(error) || !("revision" in query)) throw error;
       // Older servers lack the Moment call, but can read at a revision. The read itself reports a compaction.
       const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
@@ -63,7 +63,7 @@ export class ClusterHistorySource implements HistorySource {
 
   async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {
     const { range, keysOnly = false, serializable = false } = query;
-    let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, GROWTH];
+    let [start, left, pageKeys] = [range.start, query.limit ?? Infinity, PAGE_GROWTH_FACTOR];
     // Every page reads the revision of the first one.
     let revision = query.revision ?? 0;
     while (left > 0) {
@@ -80,7 +80,7 @@ export class ClusterHistorySource implements HistorySource {
         response = await (limit === 1 ? this.#etcd : this.#pager).call("KV/Range", page);
       } catch (error) {
         if (!mayBeTooLarge(error) || limit === 1) throw withCompactionAdvice(error);
-        pageKeys = Math.ceil(limit / GROWTH);
+        pageKeys = Math.ceil(limit / PAGE_GROWTH_FACTOR);
         continue;
       }
       if (revision === 0) {
@@ -95,7 +95,7 @@ export class ClusterHistorySource implements HistorySource {
       left -= keys.length;
       const bytes = keys.reduce((sum, key) => sum + bytesOf(key), 0);
       const fitting = Math.floor((keys.length * PAGE_BYTES) / bytes);
-      pageKeys = Math.max(1, Math.min(fitting, pageKeys * GROWTH));
+      pageKeys = Math.max(1, Math.min(fitting, pageKeys * PAGE_GROWTH_FACTOR));
       countGarbage(bytes);
     }
   }
@@ -140,7 +140,7 @@ export function storedKeyOf({ key, value, lease, mod_revision }: EtcdKeyValue): 
 
 /** Returns whether a smaller request, or one with a smaller answer, may succeed. */
 export function mayBeTooLarge(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && meaningIn(error)?.code === "invalidArgument";
+  return error instanceof RaftKvError && classifyError(error)?.code === "invalidArgument";
 }
 
 function withCompactionAdvice(error: unknown): unknown {

@@ -48,7 +48,7 @@ export async function writeGuarded(
 }
 
 /** Resolves to what `judge` makes of each step and its present key. The values are not kept: they may be far larger than those of the steps. */
-export async function judgePresent<T>(
+export async function mapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],
   judge: (step: UndoStep, present: StoredKey | null) => T,
@@ -63,6 +63,6 @@ export async function judgePresent<T>(
   } catch (error) {
     if (!mayBeTooLarge(error) || steps.length === 1) throw error;
     const [first, second] = halvesOf(steps);
-    return [...(await judgePresent(etcd, first, judge)), ...(await judgePresent(etcd, second, judge))];
+    return [...(await mapCurrentKeys(etcd, first, judge)), ...(await mapCurrentKeys(etcd, second, judge))];
   }
 }

@@ -5,13 +5,13 @@ import { RaftKvError } from "../../base/errors.ts";
 import type {
   ChangesPage,
   ChangesQuery,
-  Moment,
-  MomentQuery,
+  RevisionTime,
+  RevisionTimeQuery,
 } from "../../engine/kv/history/history-types.ts";
-import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
+import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import { formatTime, localZone, type PastPoint } from "./past-point.ts";
+import { formatZonedTime, localZone, type PastPoint } from "./past-point.ts";
 
 export interface StoredKey {
   readonly key: ByteString;
@@ -39,7 +39,7 @@ export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 /** Read access to past revisions. All methods reject with RaftKvError. */
 export interface HistorySource {
   readonly kind: "cluster" | "archive";
-  moment(query: MomentQuery): Promise<Moment>;
+  moment(query: RevisionTimeQuery): Promise<RevisionTime>;
   /** Yields keys in their order, all of one revision. */
   keys(query: KeysQuery): AsyncIterable<readonly StoredKey[]>;
   /** Yields changes, the oldest first. */
@@ -49,7 +49,7 @@ export interface HistorySource {
 }
 
 /** The revision that a PastPoint means. */
-export interface FoundPoint {
+export interface ResolvedPoint {
   readonly revision: Revision;
   /** When the revision was committed. null: unknown. */
   readonly timeMs: number | null;
@@ -69,9 +69,9 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
  * Resolves to the starting point of the changes since `since`, or of all for null. Its outcome is "compacted" if some
  * may be gone.
  */
-export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<Moment> {
+export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<RevisionTime> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
-  const moment = await certainMoment(past, since, since.timeMs - 1);
+  const moment = await unambiguousMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
   // The oldest revisions have no time, as after a restore with a bump, so changes since that time may have been
   // compacted.
@@ -80,17 +80,17 @@ export async function momentBefore(past: HistorySource, since: PastPoint | null)
 }
 
 /** Resolves to the revision at `timeMs`. Rejects, naming the candidates, if a wrong clock makes the time ambiguous. */
-async function certainMoment(
+async function unambiguousMoment(
   past: HistorySource,
   asked: Extract<PastPoint, { kind: "time" }>,
   timeMs: number,
   callerMs?: number,
-): Promise<Moment> {
+): Promise<RevisionTime> {
   const moment = await past.moment({ timeMs });
   const nowMs = callerMs ?? Date.now();
   const { outcome, revision, lastCandidate = revision, clockMs } = moment;
-  const text = (ms: number): string => formatTime(ms, asked.zone);
-  if (clockMs !== undefined && Math.abs(clockMs - nowMs) > CLOCK_TOLERANCE_MS) {
+  const text = (ms: number): string => formatZonedTime(ms, asked.zone);
+  if (clockMs !== undefined && Math.abs(clockMs - nowMs) > STAMP_TOLERANCE_MS) {
     const why = `the cluster has the time ${text(clockMs)}, but this machine has ${text(nowMs)}`;
     const oldest = await past.moment({ revision: 1 });
     throw ambiguousTime(text(asked.timeMs), oldest.revision, await newestRevision(past), why);
@@ -99,7 +99,7 @@ async function certainMoment(
   if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
     // Members of release 0.3 do not detect timestamps in the future, so check the next revision here.
     const next = await past.moment({ revision: revision + 1 });
-    if (next.timeMs > nowMs + CLOCK_TOLERANCE_MS)
+    if (next.timeMs > nowMs + STAMP_TOLERANCE_MS)
       throw ambiguousTime(text(asked.timeMs), revision, await newestRevision(past));
   }
   return moment;
@@ -111,7 +111,7 @@ export function ambiguousTime(
   last: Revision,
   why: string = "a clock was wrong around that time",
 ): RaftKvError {
-  return refuse(
+  return preconditionError(
     `${asked} does not name one revision for certain: ${why}. The candidates are the revisions ${first} to ${last}. ` +
       `Give a revision instead; "raftkv history --prefix '' --since ${first}" shows their changes`,
   );
@@ -122,34 +122,37 @@ export async function findPoint(
   past: HistorySource,
   point: PastPoint,
   callerMs?: number,
-): Promise<FoundPoint> {
+): Promise<ResolvedPoint> {
   const zone = point.kind === "time" ? point.zone : localZone();
   const askedMs = point.kind === "time" ? point.timeMs : null;
   const moment = await (point.kind === "time"
-    ? certainMoment(past, point, point.timeMs, callerMs)
+    ? unambiguousMoment(past, point, point.timeMs, callerMs)
     : past.moment({ revision: point.revision }));
   const nowMs = callerMs ?? Date.now();
   const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
-  const asked = point.kind === "time" ? formatTime(point.timeMs, zone) : `revision ${point.revision}`;
+  const asked = point.kind === "time" ? formatZonedTime(point.timeMs, zone) : `revision ${point.revision}`;
   const nearest = revisionText(found);
   const isCluster = past.kind === "cluster";
   switch (moment.outcome) {
     case "found":
       return found;
     case "future":
-      if (!isCluster) throw refuse(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
+      if (!isCluster)
+        throw preconditionError(`the archive ends before ${asked}: the newest that it has is ${nearest}`);
       // The time is in the future only for the leader, whose clock is behind, so use the newest revision.
       if (askedMs !== null && askedMs <= nowMs) return found;
-      throw refuse(`${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`);
+      throw preconditionError(
+        `${asked} is in the future: the newest is ${nearest}${futureAdvice(point, nowMs)}`,
+      );
     case "compacted":
-      throw refuse(
+      throw preconditionError(
         isCluster
           ? `${asked} is compacted: the oldest that the cluster has is ${nearest}. ${USE_ARCHIVE}`
           : `the archive begins after ${asked}: the oldest that it has is ${nearest}`,
       );
     case "ambiguous":
     case "unknown":
-      throw refuse(
+      throw preconditionError(
         `the revision of ${asked} is unknown: ` +
           (moment.revision === 0 ? "no revision has a time yet" : `the oldest with a time is ${nearest}`) +
           `. Give a revision instead${isCluster ? `; ${USE_ARCHIVE}` : ""}`,
@@ -160,8 +163,8 @@ export async function findPoint(
 }
 
 /** Returns "revision 7 of 2026-03-01T14:04:58.120+01:00", without the time if it is unknown. */
-export function revisionText({ revision, timeMs, zone }: Omit<FoundPoint, "askedMs">): string {
-  return `revision ${revision}${timeMs === null ? "" : ` of ${formatTime(timeMs, zone)}`}`;
+export function revisionText({ revision, timeMs, zone }: Omit<ResolvedPoint, "askedMs">): string {
+  return `revision ${revision}${timeMs === null ? "" : ` of ${formatZonedTime(timeMs, zone)}`}`;
 }
 
 const YEAR_MS = 365 * 86_400_000;
@@ -173,6 +176,6 @@ function futureAdvice(point: PastPoint, nowMs: number): string {
   return isLikeTime ? `. For seconds since 1970, write @${point.revision}` : "";
 }
 
-function refuse(message: string): RaftKvError {
+function preconditionError(message: string): RaftKvError {
   return new RaftKvError("failedPrecondition", message);
 }

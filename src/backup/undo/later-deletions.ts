@@ -1,5 +1,5 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import { isUnknownCall, isCompacted } from "../../client-core/meaning.ts";
+import { isUnimplemented, isCompacted } from "../../client-core/meaning.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { newestRevision, type HistorySource } from "./history-source.ts";
@@ -48,7 +48,7 @@ export class LaterDeletions {
         }
         break;
       } catch (error) {
-        if (isUnknownCall(error)) return void (this.#range = null);
+        if (isUnimplemented(error)) return void (this.#range = null);
         if (!isCompacted(error)) throw error;
         firstRevision = Math.max(
           firstRevision + 1,

@@ -73,7 +73,7 @@ export function parsePastPoint(typed: string, nowMs: number, zone: string | null
 }
 
 /** Returns RFC 3339 with milliseconds and the offset of the zone. parsePastPoint reads it as the same time. */
-export function formatTime(timeMs: number, zone: string): string {
+export function formatZonedTime(timeMs: number, zone: string): string {
   const time = Temporal.Instant.fromEpochMilliseconds(timeMs);
   return time.toString({ timeZone: zone, fractionalSecondDigits: 3 });
 }
@@ -110,7 +110,7 @@ function calendarTime(text: string, nowMs: number, defaultZone: string | null): 
     const timeMs =
       hour === undefined
         ? date.toZonedDateTime(zone).epochMilliseconds
-        : onlyTimeMs(date.toPlainDateTime(clockTime(fields)), zone);
+        : unambiguousTimeMs(date.toPlainDateTime(clockTime(fields)), zone);
     return { kind: "time", timeMs, zone };
   } catch (error) {
     // There is no such day, time of day or zone.
@@ -129,13 +129,13 @@ function clockTime(fields: Readonly<Record<string, string | undefined>>): Tempor
   );
 }
 
-function onlyTimeMs(time: Temporal.PlainDateTime, zone: string): number {
+function unambiguousTimeMs(time: Temporal.PlainDateTime, zone: string): number {
   const earlier = time.toZonedDateTime(zone, { disambiguation: "earlier" });
   const later = time.toZonedDateTime(zone, { disambiguation: "later" });
   if (earlier.equals(later)) return earlier.epochMilliseconds;
   const problem = earlier.toPlainDateTime().equals(time)
     ? `is ambiguous in ${zone}, where the clocks were set back`
     : `does not exist in ${zone}, where the clocks were set forward`;
-  const choices = [earlier, later].map(({ epochMilliseconds }) => formatTime(epochMilliseconds, zone));
+  const choices = [earlier, later].map(({ epochMilliseconds }) => formatZonedTime(epochMilliseconds, zone));
   throw new RaftKvError("invalidArgument", `${time.toString()} ${problem}: give ${choices.join(" or ")}`);
 }

@@ -24,7 +24,7 @@ export function isDone({ value, lease }: UndoStep, present: StoredKey | null): b
 }
 
 /** Yields the steps that take back a revision. `onPartial` is called if the user may not read all of the range. */
-export async function* stepsAgainst(
+export async function* stepsToRevert(
   past: HistorySource,
   range: KeyRange,
   revision: Revision,

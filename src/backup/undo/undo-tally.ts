@@ -10,9 +10,13 @@ import type { UndoStep } from "./undo-step.ts";
  *   leaseEnded     the old value had a lease that no longer exists
  *   tooLarge       the old value does not fit into a request together with its guard
  */
-export type KeyFate = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEnded" | "tooLarge";
+export type KeyOutcome = "put" | "delete" | "unchanged" | "changedAgain" | "leaseEnded" | "tooLarge";
 
-export const LEFT_ALONE = ["changedAgain", "tooLarge", "leaseEnded"] as const satisfies readonly KeyFate[];
+export const SKIP_REASONS = [
+  "changedAgain",
+  "tooLarge",
+  "leaseEnded",
+] as const satisfies readonly KeyOutcome[];
 
 /** The maximum number of keys listed per outcome. Further keys are only counted. */
 const MAX_LISTED = 10_000;
@@ -20,7 +24,7 @@ const MAX_SAMPLES = 20;
 
 /** Counts the keys of a plan, or of what was done, and keeps the first ones. */
 export class UndoTally {
-  readonly counts: Record<KeyFate, number> = {
+  readonly counts: Record<KeyOutcome, number> = {
     put: 0,
     delete: 0,
     unchanged: 0,
@@ -28,7 +32,7 @@ export class UndoTally {
     leaseEnded: 0,
     tooLarge: 0,
   };
-  readonly leftAlone: Readonly<Record<(typeof LEFT_ALONE)[number], ByteString[]>> = {
+  readonly leftAlone: Readonly<Record<(typeof SKIP_REASONS)[number], ByteString[]>> = {
     changedAgain: [],
     tooLarge: [],
     leaseEnded: [],
@@ -46,7 +50,7 @@ export class UndoTally {
     return Object.values(this.counts).reduce((sum, count) => sum + count);
   }
 
-  add(step: UndoStep, fate: KeyFate): void {
+  add(step: UndoStep, fate: KeyOutcome): void {
     this.counts[fate] += 1;
     if (fate === "unchanged") return;
     if (fate !== "put" && fate !== "delete") {

@@ -10,17 +10,17 @@
  * it restores a in revision 10 and reports b as changed again.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { isNamed } from "../../client-core/meaning.ts";
+import { hasErrorName } from "../../client-core/meaning.ts";
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import type { BatchFile } from "../batch-file.ts";
 import { mayBeTooLarge } from "./cluster-history-source.ts";
-import { halvesOf, judgePresent, transactionsOf, writeGuarded } from "./guarded-writes.ts";
+import { halvesOf, mapCurrentKeys, transactionsOf, writeGuarded } from "./guarded-writes.ts";
 import { LaterDeletions } from "./later-deletions.ts";
 import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
-import { isDone, stepsAgainst, stepsBetween, type UndoStep } from "./undo-step.ts";
-import { UndoTally, type KeyFate } from "./undo-tally.ts";
+import { isDone, stepsToRevert, stepsBetween, type UndoStep } from "./undo-step.ts";
+import { UndoTally, type KeyOutcome } from "./undo-tally.ts";
 
 export interface UndoGoal {
   /** "revision": take back what that revision changed. "to": make the range what it was at that revision. */
@@ -48,9 +48,9 @@ export interface UndoContext {
 
 const MAX_IN_FLIGHT = 8;
 const MAX_KNOWN_LEASES = 10_000;
-const PASSING_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
+const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOutcome", "overloaded"]);
 
-export class Undo {
+export class UndoOperation {
   readonly planned = new UndoTally();
   /** What `apply` has done, also if it has rejected. */
   readonly applied = new UndoTally();
@@ -72,20 +72,20 @@ export class Undo {
   }
 
   /** Computes the plan for a goal without changing any key. Rejects with RaftKvError. */
-  static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<Undo> {
+  static async plan(context: UndoContext, { kind, revision, range }: UndoGoal): Promise<UndoOperation> {
     const { cluster, source } = context;
     const since = kind === "to" ? await newestRevision(cluster) : revision;
-    const undo = new Undo(context, since);
+    const undo = new UndoOperation(context, since);
     await undo.#record(
       kind === "to"
         ? stepsBetween(cluster.keys({ range, revision: since }), source.keys({ range, revision }))
-        : stepsAgainst(source, range, revision, () => (undo.isPartial = true)),
+        : stepsToRevert(source, range, revision, () => (undo.isPartial = true)),
     );
     if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
     await undo.#deletions.catchUp(cluster);
     await undo.#inRounds(async (round) => {
       // Steps for --to were just computed from the current keys, so those need no second read.
-      const fates = await Promise.all(round.map((steps) => undo.#fatesOf(steps, kind === "revision")));
+      const fates = await Promise.all(round.map((steps) => undo.#outcomesOf(steps, kind === "revision")));
       for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
       context.onProgress("checking", undo.planned.total);
     });
@@ -95,9 +95,9 @@ export class Undo {
   /** Writes the plan. On failure, waits for in-flight calls and then rejects with RaftKvError. */
   async apply(): Promise<void> {
     const { cluster, onProgress } = this.#context;
-    this.revisionBefore = await this.#patiently(() => newestRevision(cluster));
+    this.revisionBefore = await this.#withRetries(() => newestRevision(cluster));
     await this.#inRounds(async (round) => {
-      await this.#patiently(() => this.#deletions.catchUp(cluster));
+      await this.#withRetries(() => this.#deletions.catchUp(cluster));
       const results = await Promise.allSettled(round.map((steps) => this.#write(steps)));
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined) throw failure.reason;
@@ -136,7 +136,7 @@ export class Undo {
     const { etcd, cluster } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
     for (let mustRead = isStale; ; mustRead = true) {
-      const fates = await this.#patiently(() => this.#fatesOf(steps, mustRead));
+      const fates = await this.#withRetries(() => this.#outcomesOf(steps, mustRead));
       for (const [step, fate] of fates) {
         if (fate === writeOf(step)) continue;
         this.applied.add(step, fate === "unchanged" && isDoubtful ? writeOf(step) : fate);
@@ -157,8 +157,9 @@ export class Undo {
           for (const half of halvesOf(steps)) await this.#write(half, mustRead);
           return;
         }
-        if (isNamed(error, "resultTooLarge", "messageTooLarge")) return this.applied.add(first, "tooLarge");
-        if (isNamed(error, "leaseNotFound")) {
+        if (hasErrorName(error, "resultTooLarge", "messageTooLarge"))
+          return this.applied.add(first, "tooLarge");
+        if (hasErrorName(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leases.delete(lease);
           // Each refusal means that another lease has ended, so the number of steps bounds these retries.
           if ((refusals += 1) <= all.length) continue;
@@ -166,24 +167,24 @@ export class Undo {
         if (error.code === "unknownOutcome") isDoubtful = this.hasLostAnswer = true;
         await this.#pauseAfter(error, (failures += 1));
         // The write may have taken effect, and a client may have deleted its keys again.
-        await this.#patiently(() => this.#deletions.catchUp(cluster));
+        await this.#withRetries(() => this.#deletions.catchUp(cluster));
       }
     }
   }
 
   /** Resolves to the outcome of each step. Without `mustRead`, guards are assumed to hold unless a key was deleted since. */
-  async #fatesOf(
+  async #outcomesOf(
     steps: readonly UndoStep[],
     mustRead: boolean,
-  ): Promise<readonly (readonly [UndoStep, KeyFate])[]> {
+  ): Promise<readonly (readonly [UndoStep, KeyOutcome])[]> {
     const isDeleted = ({ key, guard }: UndoStep): boolean => guard === 0 && this.#deletions.has(key);
-    const judge = (step: UndoStep, present: StoredKey | null): KeyFate => {
+    const judge = (step: UndoStep, present: StoredKey | null): KeyOutcome => {
       if (isDone(step, present)) return "unchanged";
       return (present?.modRevision ?? 0) !== step.guard || isDeleted(step) ? "changedAgain" : writeOf(step);
     };
     const fates =
       mustRead || steps.some(isDeleted)
-        ? await judgePresent(this.#context.etcd, steps, judge)
+        ? await mapCurrentKeys(this.#context.etcd, steps, judge)
         : steps.map(writeOf);
     const leases = new Set(steps.filter((_, at) => fates[at] === "put").map(({ lease }) => lease));
     leases.delete(NO_LEASE);
@@ -205,7 +206,7 @@ export class Undo {
     return asked;
   }
 
-  async #patiently<T>(read: () => Promise<T>): Promise<T> {
+  async #withRetries<T>(read: () => Promise<T>): Promise<T> {
     for (let failures = 1; ; failures += 1) {
       try {
         return await read();
@@ -218,8 +219,8 @@ export class Undo {
   /** Throws the error unless another attempt is worth it. */
   async #pauseAfter(error: unknown, failures: number): Promise<void> {
     const { signal, mayRetry } = this.#context;
-    const mayPass = error instanceof RaftKvError && PASSING_ERRORS.has(error.code);
-    if (!mayPass || signal.aborted || !(await mayRetry(failures))) throw error;
+    const isTransient = error instanceof RaftKvError && TRANSIENT_ERRORS.has(error.code);
+    if (!isTransient || signal.aborted || !(await mayRetry(failures))) throw error;
   }
 
   #checkSignal(): void {

@@ -6,7 +6,7 @@
  * Example: with --keep 7d, an object is one day old when the clock jumps 30 days ahead. The monotonic clock shows no
  * such time passing, so the object stays.
  */
-import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
+import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 
 /** This many time steps longer than the retention period indicate a rarely written cluster, not clock jumps. */
@@ -21,12 +21,12 @@ export interface AgentClocks {
 type TimeOf = (object: ArchiveObject) => number;
 type HasAge = (object: ArchiveObject, ageMs: number) => boolean;
 
-export interface AgeVerdicts {
+export interface AgePredicates {
   readonly isOld: (object: ArchiveObject) => boolean;
   readonly isStoredFor: HasAge;
 }
 
-export class Ages {
+export class ObjectAges {
   readonly #clocks: AgentClocks;
   readonly #keepMs: number;
   /** For each observation of the last round, the monotonic time since which it has held. */
@@ -40,7 +40,7 @@ export class Ages {
   }
 
   /** Returns the age predicates for one maintenance round. */
-  judge(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgeVerdicts {
+  beginRound(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgePredicates {
     const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#since];
     this.#since = new Map();
     const heldMs = (fact: string): number => {
@@ -49,7 +49,7 @@ export class Ages {
       return steadyMs - sinceMs;
     };
     const offsetMs = this.#clocks.wallMs() - steadyMs;
-    if (offsetMs <= this.#offsetMs + CLOCK_TOLERANCE_MS || heldMs(`ahead of ${this.#offsetMs}`) >= keepMs)
+    if (offsetMs <= this.#offsetMs + STAMP_TOLERANCE_MS || heldMs(`ahead of ${this.#offsetMs}`) >= keepMs)
       this.#offsetMs = offsetMs;
     const wallMs = steadyMs + this.#offsetMs;
     const all = clusters.flatMap(({ objects }) => objects);
@@ -64,7 +64,7 @@ export class Ages {
       // An object from the future is at least as old as this process has known it.
       const future = new Map(
         all
-          .filter((each) => timeOf(each) > wallMs + CLOCK_TOLERANCE_MS)
+          .filter((each) => timeOf(each) > wallMs + STAMP_TOLERANCE_MS)
           .map((each) => [each, heldMs(`${each.name} ${timeOf(each)}`)]),
       );
       const latestMs = witnesses.reduce(
@@ -78,7 +78,7 @@ export class Ages {
     const quietMs = heldMs(`${own.clusterId} ends at ${own.objects.at(-1)?.index}`);
     const outlived = new Set(
       clusters.flatMap((each) =>
-        outlivedOf(each === own ? own.objects : [...each.objects, ...own.objects], quietMs, keepMs),
+        objectsPastRetention(each === own ? own.objects : [...each.objects, ...own.objects], quietMs, keepMs),
       ),
     );
     for (const each of all) if (heldMs(each.name) >= keepMs) outlived.add(each);
@@ -93,7 +93,7 @@ export class Ages {
  * Returns the objects that later objects show to be at least `keepMs` old. Any time step between two objects may be a
  * past clock jump, so steps above `keepMs` are ignored, as is the longest remaining step.
  */
-function outlivedOf(
+function objectsPastRetention(
   objects: readonly ArchiveObject[],
   quietMs: number,
   keepMs: number,

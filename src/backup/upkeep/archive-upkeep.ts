@@ -7,17 +7,17 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   catalogueOf,
   type ArchiveObject,
-  type Listed,
+  type ListedObject,
   historyCatalogueOf,
   type HistoryCatalogue,
 } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
-import { Ages, type AgentClocks } from "./ages.ts";
+import { ObjectAges, type AgentClocks } from "./ages.ts";
 import { expiredObjects, outdatedNotes } from "./expiry.ts";
-import { coveredLogs, mergeLogs, type Merging } from "./merging.ts";
+import { coveredLogs, mergeLogs, type MergeContext } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { noteForks } from "../archive/forks.ts";
+import { markForksDamaged } from "../archive/forks.ts";
 
 /** How long merged objects are kept beside their copy, for readers that listed the archive before the merge. */
 const GRACE_MS = 10 * 60_000;
@@ -25,7 +25,7 @@ const DELETES_AT_ONCE = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
 const MAX_REFUSALS = 64;
 
-export interface UpkeepOptions {
+export interface ArchiveMaintenanceOptions {
   /** The archive's store, which must wrap objects in the envelope format. */
   readonly store: ObjectStore;
   /** The period that stays restorable. */
@@ -37,20 +37,20 @@ export interface UpkeepOptions {
   readonly clock?: AgentClocks;
 }
 
-export class ArchiveUpkeep {
-  readonly #options: Required<UpkeepOptions>;
-  readonly #merging: Merging;
-  readonly #ages: Ages;
+export class ArchiveMaintenance {
+  readonly #options: Required<ArchiveMaintenanceOptions>;
+  readonly #merging: MergeContext;
+  readonly #ages: ObjectAges;
   #refusals = 0;
 
-  constructor(options: UpkeepOptions) {
+  constructor(options: ArchiveMaintenanceOptions) {
     this.#options = {
       clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() },
       isForeign: () => false,
       ...options,
     };
     const { store, log, clock, keepMs } = this.#options;
-    this.#ages = new Ages(clock, keepMs);
+    this.#ages = new ObjectAges(clock, keepMs);
     this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
   }
 
@@ -74,7 +74,7 @@ export class ArchiveUpkeep {
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const { isOld, isStoredFor } = this.#ages.judge(own, [own, ...others], writtenMs);
+    const { isOld, isStoredFor } = this.#ages.beginRound(own, [own, ...others], writtenMs);
 
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
@@ -82,7 +82,7 @@ export class ArchiveUpkeep {
     // Skip folders with a fork, or a gap that may hide one: their newest base replaces only one of the two histories.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
-      if (each.spans.length <= 1 && (await noteForks(store, each, new Map()))) unforked.push(each);
+      if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);
     const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
     const isRemoved = await this.#deleteExpired(expired);
     if (expired.size > 0 && isRemoved) {
@@ -112,9 +112,9 @@ export class ArchiveUpkeep {
   }
 
   /** Deletes the objects, and resolves to whether all deletes succeeded. */
-  async #delete(objects: readonly Listed[]): Promise<boolean> {
+  async #delete(objects: readonly ListedObject[]): Promise<boolean> {
     let deleted = 0;
-    const remove = async ({ name }: Listed): Promise<void> => {
+    const remove = async ({ name }: ListedObject): Promise<void> => {
       try {
         await this.#options.store.delete(name);
         this.#merging.full.delete(name);

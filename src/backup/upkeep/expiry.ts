@@ -4,7 +4,7 @@
  * cluster stays. Example: with --keep 7d and bases that are 12, 8 and 4 days old, the 8-day base is the anchor. The
  * 12-day base and the log up to the anchor expire.
  */
-import type { ArchiveObject, BaseObject, HistoryCatalogue, Listed } from "../archive/catalogue.ts";
+import type { ArchiveObject, BaseObject, HistoryCatalogue, ListedObject } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 
 /** Returns whether every clock says that the object is from before the period. */
@@ -27,7 +27,7 @@ export async function expiredObjects(
 }
 
 /** Returns the "quiet" notes that a later note supersedes. The newest note that is not from the future is always kept. */
-export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly Listed[] {
+export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly ListedObject[] {
   const quiet = notes
     .filter(({ kind }) => kind === "quiet")
     .toSorted((a, b) => a.index - b.index || a.timeMs - b.timeMs);

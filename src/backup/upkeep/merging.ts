@@ -10,10 +10,10 @@ import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import type { HistoryCatalogue, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
-import { namedTimes, timesOf } from "../archive/times.ts";
+import { timesForLogName, timesOf } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectChecks } from "./object-checks.ts";
-import { continues } from "../archive/log-reading.ts";
+import { logContinuesState } from "../archive/log-reading.ts";
 
 /** Only objects below this stored size are merged. */
 const SMALL_BYTES = 2 * 1024 * 1024;
@@ -22,7 +22,7 @@ const MERGED_BYTES = LOG_OBJECT_BYTES / 2;
 const MIN_OBJECTS = 8;
 const READS_AT_ONCE = 4;
 
-export interface Merging {
+export interface MergeContext {
   readonly store: ObjectStore;
   readonly checks: ObjectChecks;
   /** The names of objects that are small only because they compress well. */
@@ -30,7 +30,7 @@ export interface Merging {
 }
 
 /** Writes the merged objects that are due. Store errors propagate. */
-export async function mergeLogs(merging: Merging, cluster: HistoryCatalogue): Promise<void> {
+export async function mergeLogs(merging: MergeContext, cluster: HistoryCatalogue): Promise<void> {
   for (const run of dueRuns(merging, cluster)) {
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += READS_AT_ONCE) {
@@ -38,7 +38,7 @@ export async function mergeLogs(merging: Merging, cluster: HistoryCatalogue): Pr
       const contents = await Promise.all(logs.map((log) => merging.checks.entriesOf(log)));
       for (const [n, log] of logs.entries()) {
         const entries = contents[n] ?? null;
-        const isFull = entries !== null && !merged.hasRoomFor(entries);
+        const isFull = entries !== null && !merged.canFit(entries);
         if (entries === null || isFull || !merged.isContinuedBy(log, entries)) {
           await merged.write(merging, isFull);
           merged = new MergedLog();
@@ -55,7 +55,7 @@ class MergedLog {
   readonly #entries: Entry[] = [];
   #bytes = 0;
 
-  hasRoomFor(entries: readonly Entry[]): boolean {
+  canFit(entries: readonly Entry[]): boolean {
     return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MERGED_BYTES;
   }
 
@@ -68,7 +68,7 @@ class MergedLog {
     if (last === undefined) return true;
     return (
       (last.trace === undefined) === (log.trace === undefined) &&
-      continues(log, entries, last.index, last.trace?.checksum)
+      logContinuesState(log, entries, last.index, last.trace?.checksum)
     );
   }
 
@@ -81,12 +81,12 @@ class MergedLog {
     }
   }
 
-  async write({ store, checks, full }: Merging, isFull: boolean): Promise<void> {
+  async write({ store, checks, full }: MergeContext, isFull: boolean): Promise<void> {
     const last = this.#sources.at(-1);
     if (last === undefined) return;
     let { name } = last;
     if (this.#sources.length > 1) {
-      const { firstTimeMs, timeMs } = namedTimes(timesOf(this.#sources));
+      const { firstTimeMs, timeMs } = timesForLogName(timesOf(this.#sources));
       name = formatObjectName(
         await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
@@ -97,11 +97,14 @@ class MergedLog {
 }
 
 /** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
-function dueRuns({ checks, full }: Merging, cluster: HistoryCatalogue): readonly (readonly LogObject[])[] {
+function dueRuns(
+  { checks, full }: MergeContext,
+  cluster: HistoryCatalogue,
+): readonly (readonly LogObject[])[] {
   const bases = cluster.objects.filter(({ kind }) => kind === "base");
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
-  for (const log of fewestLogs(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
+  for (const log of minimalCover(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
     const isSmall = log.size < SMALL_BYTES && !full.has(log.name);
     const previous = open.at(-1);
     const follows =
@@ -128,7 +131,7 @@ export async function* coveredLogs(
   isSettled: (log: LogObject) => boolean,
 ): AsyncGenerator<readonly LogObject[]> {
   const logs = logsOf(cluster);
-  const kept = fewestLogs(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
+  const kept = minimalCover(logs.filter((log) => isSettled(log) && !checks.isDamaged(log)));
   const covered = logs.flatMap((log) => {
     const covers = coversOf(log, kept);
     return covers === null ? [] : [{ log, covers }];
@@ -137,21 +140,25 @@ export async function* coveredLogs(
     let replaced = group.map(({ log }) => log);
     for (const cover of defined(group[0], "a group has a member").covers) {
       const entries = await checks.entriesOf(cover);
-      replaced = entries === null ? [] : ofSameHistory(replaced, cover, entries);
+      replaced = entries === null ? [] : filterSameHistory(replaced, cover, entries);
     }
     if (replaced.length > 0) yield replaced;
   }
 }
 
 /** Leaves out the objects that end within `cover` with another running checksum. Each entry is summed about once. */
-function ofSameHistory(logs: readonly LogObject[], cover: LogObject, entries: readonly Entry[]): LogObject[] {
+function filterSameHistory(
+  logs: readonly LogObject[],
+  cover: LogObject,
+  entries: readonly Entry[],
+): LogObject[] {
   let later = cover;
   return logs
     .toSorted((a, b) => b.index - a.index)
     .filter((log) => {
       if (log.index > cover.index || log.trace === undefined) return true;
       const between = entries.slice(log.index + 1 - cover.firstIndex, later.index + 1 - cover.firstIndex);
-      const isSame = continues(
+      const isSame = logContinuesState(
         { ...later, firstIndex: log.index + 1 },
         between,
         log.index,
@@ -188,7 +195,7 @@ function logsOf({ objects }: HistoryCatalogue): readonly LogObject[] {
 }
 
 /** Returns the fewest objects that have all entries of `logs`, in order. */
-function fewestLogs(logs: readonly LogObject[]): readonly LogObject[] {
+function minimalCover(logs: readonly LogObject[]): readonly LogObject[] {
   const chosen: LogObject[] = [];
   for (const log of logs) {
     if (log.index <= (chosen.at(-1)?.index ?? 0)) continue;

@@ -1,8 +1,8 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
-import { readLog } from "../archive/archive-objects.ts";
-import type { BaseObject, Listed, LogObject } from "../archive/catalogue.ts";
+import { readLogObject } from "../archive/archive-objects.ts";
+import type { BaseObject, ListedObject, LogObject } from "../archive/catalogue.ts";
 import { MissingObject, type ObjectStore } from "../objects/object-store.ts";
 import { MissingKey } from "../objects/encryption.ts";
 
@@ -21,7 +21,7 @@ export class ObjectChecks {
     this.#log = log;
   }
 
-  isDamaged({ name }: Listed): boolean {
+  isDamaged({ name }: ListedObject): boolean {
     return this.#damaged.has(name);
   }
 
@@ -32,7 +32,7 @@ export class ObjectChecks {
 
   /** Resolves to null if the object is damaged, unreadable or gone. */
   entriesOf(log: LogObject): Promise<readonly Entry[] | null> {
-    return this.#checked(log, () => readLog(this.#store, log));
+    return this.#readOrRecordFault(log, () => readLogObject(this.#store, log));
   }
 
   async isIntact(base: BaseObject): Promise<boolean> {
@@ -41,10 +41,10 @@ export class ObjectChecks {
       for await (const chunk of this.#store.get(base.name)) bytes += chunk.length;
       return bytes;
     };
-    return (await this.#checked(base, readToEnd)) !== null;
+    return (await this.#readOrRecordFault(base, readToEnd)) !== null;
   }
 
-  async #checked<T>(object: Listed, read: () => Promise<T>): Promise<T | null> {
+  async #readOrRecordFault<T>(object: ListedObject, read: () => Promise<T>): Promise<T | null> {
     if (this.isDamaged(object)) return null;
     try {
       return await read();

@@ -5,9 +5,9 @@ import { describeError, RaftKvError } from "../errors.ts";
 import type { LogLevel } from "../observability/log-line.ts";
 import { encodingOf } from "../text-encoding.ts";
 import { badSetting, findSetting, readIni, type IniSetting } from "./ini-file.ts";
-import { withOldTimes } from "./legacy/old-times.ts";
-import { retentionOf, type Retention } from "./retention.ts";
-import { readSettings, SETTINGS, type SettingValues } from "./settings.ts";
+import { legacyTimingFallbacks } from "./legacy/old-times.ts";
+import { retentionOf, type AutoCompactionRetention } from "./retention.ts";
+import { parseIniSettings, SETTINGS, type SettingValues } from "./settings.ts";
 import { tlsConfigOf, type TlsConfig } from "./tls.ts";
 
 export interface Config {
@@ -24,7 +24,7 @@ export interface Config {
   readonly snapshot: SnapshotSettings;
   readonly history: HistorySettings;
   /** Auto-compaction as in etcd. If set, it overrides `history`. */
-  readonly retention: Retention | null;
+  readonly retention: AutoCompactionRetention | null;
   readonly space: {
     /** The size of keys and history at which the alarm NOSPACE is raised; null: none. */
     readonly quotaBytes: number | null;
@@ -109,7 +109,7 @@ export async function loadConfig(path: string | null): Promise<Config> {
 export async function loadFrontendPort(): Promise<number> {
   const sections = (await readText(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
   const text = sections.filter((section) => /^\s*\[\s*FrontEnd\s*\]/i.test(section)).join("");
-  return readSettings(readIni(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
+  return parseIniSettings(readIni(text, DEFAULT_PATH), DEFAULT_PATH).FrontEnd.port;
 }
 
 async function readText(path: string | null): Promise<string> {
@@ -136,13 +136,16 @@ export function defaultConfig(): Config {
  * @throws RaftKvError "invalidArgument": one line with the file, section, key, value and what was expected.
  */
 export function parseConfig(text: string, path: string): Config {
-  const given = readIni(text, path);
-  const values = readSettings(given, path);
-  checkPorts(values, given, path);
-  return configOf([values, ...withOldTimes(values, given)].find(hasFittingTimes) ?? values, path);
+  const iniSettings = readIni(text, path);
+  const values = parseIniSettings(iniSettings, path);
+  checkPorts(values, iniSettings, path);
+  return configOf(
+    [values, ...legacyTimingFallbacks(values, iniSettings)].find(hasValidRaftTimes) ?? values,
+    path,
+  );
 }
 
-function hasFittingTimes(values: SettingValues): boolean {
+function hasValidRaftTimes(values: SettingValues): boolean {
   try {
     checkTimes(values, "");
     return true;
@@ -215,7 +218,11 @@ function configOf(values: SettingValues, path: string): Config {
 }
 
 /** Checks that every active server has a port, and that no port is used twice. */
-function checkPorts({ Servers, FrontEnd }: SettingValues, given: readonly IniSetting[], path: string): void {
+function checkPorts(
+  { Servers, FrontEnd }: SettingValues,
+  iniSettings: readonly IniSetting[],
+  path: string,
+): void {
   const { base_port: basePort, base_source_port: sourcePort, active } = Servers;
   const refuse = (key: string, value: number, expected: string): never => {
     throw badSetting(path, { section: "Servers", key, value: String(value) }, expected);
@@ -237,7 +244,7 @@ function checkPorts({ Servers, FrontEnd }: SettingValues, given: readonly IniSet
     );
   }
   // Nothing listens on the source port, so its default collides with nothing.
-  if (findSetting(given, "Servers", "base_source_port") === null) return;
+  if (findSetting(iniSettings, "Servers", "base_source_port") === null) return;
   if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
     refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");
   }

@@ -39,7 +39,7 @@ export function readIni(text: string, path: string): readonly IniSetting[] {
     if (BLANK.test(rest)) continue;
     const [, key, value] = SETTING.exec(rest) ?? [];
     if (key === undefined || value === undefined) {
-      throw badLine(path, placeOf(section, shown(rest.trim())), '"key = value" or "[Section]"');
+      throw badLine(path, qualifiedKey(section, quoteForError(rest.trim())), '"key = value" or "[Section]"');
     }
     const setting = {
       section,
@@ -68,7 +68,7 @@ export function isSameName(a: string, b: string): boolean {
 
 /** Returns the error for a bad value: one line with the file, section, key, value and what was expected. */
 export function badSetting(path: string, { section, key, value }: IniSetting, expected: string): RaftKvError {
-  return badLine(path, `${placeOf(section, key)} = ${shown(value)}`, expected);
+  return badLine(path, `${qualifiedKey(section, key)} = ${quoteForError(value)}`, expected);
 }
 
 function badLine(path: string, what: string, expected: string): RaftKvError {
@@ -76,11 +76,11 @@ function badLine(path: string, what: string, expected: string): RaftKvError {
   return new RaftKvError("invalidArgument", printable(line));
 }
 
-function placeOf(section: string, key: string): string {
+function qualifiedKey(section: string, key: string): string {
   return section === "" ? key : `[${section}] ${key}`;
 }
 
-function shown(value: string): string {
+function quoteForError(value: string): string {
   const text = printable(JSON.stringify(value)).slice(1, -1);
   return text.length > MAX_SHOWN_LENGTH ? `"${text.slice(0, MAX_SHOWN_LENGTH)}…"` : `"${text}"`;
 }

@@ -4,17 +4,17 @@ import { homedir } from "node:os";
 import type { ValueReader } from "./value-reader.ts";
 
 const HOME = /^(?:~|\$HOME|\$\{HOME\})(?=\/|$)/;
-const FORM = "without quotes in it; a leading ~/ or $HOME/ is the only ~ or $ that is expanded";
+const PATH_SYNTAX_HINT = "without quotes in it; a leading ~/ or $HOME/ is the only ~ or $ that is expanded";
 
 /** The path of a file; "" for none. */
 export const optionalPath: ValueReader<string> = {
-  expected: `the path of a file, ${FORM}`,
+  expected: `the path of a file, ${PATH_SYNTAX_HINT}`,
   read: readPath,
 };
 
 /** "memory", found in older files of other programs, means the default: state is always on disk. */
 export const stateDirectory: ValueReader<string> = {
-  expected: `the path of a directory, ${FORM}`,
+  expected: `the path of a directory, ${PATH_SYNTAX_HINT}`,
   read(text) {
     if (text === "") return null;
     return text === "memory" ? "raft_state" : readPath(text);

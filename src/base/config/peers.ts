@@ -28,7 +28,7 @@ export const ADDRESS_EXPECTED = "a reachable host:port, such as 10.0.0.1:9001 or
 const HOST_AND_PORT = /^(?:\[([0-9a-fA-F:.]+)\]|([A-Za-z0-9._-]+)):(\d{1,5})$/;
 
 /** Wildcard hosts, which are valid for listening but not for dialing. */
-const ANY_HOSTS: ReadonlySet<string> = new Set(["0.0.0.0", "::"]);
+const WILDCARD_HOSTS: ReadonlySet<string> = new Set(["0.0.0.0", "::"]);
 
 const LOOPBACK_HOSTS = ["127.0.0.1", "::1"];
 
@@ -64,7 +64,7 @@ export function parseAddresses(text: string): readonly string[] | null {
 /** Returns the address in its canonical form; null when nothing can be reached at `text`. */
 export function parseAddress(text: string): string | null {
   const parsed = parseHostAndPort(text);
-  return parsed === null || ANY_HOSTS.has(parsed.host) ? null : formatAddress(parsed);
+  return parsed === null || WILDCARD_HOSTS.has(parsed.host) ? null : formatAddress(parsed);
 }
 
 /** Parses an address to connect to or to listen on; null when the text is not "host:port". */

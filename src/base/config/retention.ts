@@ -3,7 +3,7 @@ import { goDurationMs, type ValueReader } from "./value-reader.ts";
 
 export const COMPACTION_MODES = ["periodic", "revision"] as const;
 
-export type Retention =
+export type AutoCompactionRetention =
   | { readonly mode: "periodic"; readonly ms: number }
   | { readonly mode: "revision"; readonly revisions: number };
 
@@ -22,7 +22,10 @@ export const retentionValue: ValueReader<RetentionValue> = {
 const HOUR_MS = 3_600_000;
 
 /** Returns null for 0. As in etcd, a duration in the mode "revision" counts a revision for each nanosecond. */
-export function retentionOf(mode: Retention["mode"], value: RetentionValue): Retention | null {
+export function retentionOf(
+  mode: AutoCompactionRetention["mode"],
+  value: RetentionValue,
+): AutoCompactionRetention | null {
   if (("count" in value ? value.count : value.ms) === 0) return null;
   return mode === "periodic"
     ? { mode, ms: "count" in value ? value.count * HOUR_MS : value.ms }

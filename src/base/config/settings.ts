@@ -6,7 +6,16 @@ import { LOG_LEVELS } from "../observability/log-line.ts";
 import { badSetting, findSetting, isSameName, type IniSetting } from "./ini-file.ts";
 import { optionalPath, stateDirectory } from "./paths.ts";
 import { COMPACTION_MODES, retentionValue } from "./retention.ts";
-import { host, inAnyCase, integer, oneOf, port, serverIds, truth, type ValueReader } from "./value-reader.ts";
+import {
+  host,
+  caseInsensitive,
+  integer,
+  oneOf,
+  port,
+  serverIds,
+  booleanReader,
+  type ValueReader,
+} from "./value-reader.ts";
 
 interface Setting<T> {
   /** The default value, as it would be written in config.ini. */
@@ -16,7 +25,7 @@ interface Setting<T> {
 
 export const SETTINGS = {
   Global: {
-    base_address: setting("127.0.0.1", inAnyCase(host)),
+    base_address: setting("127.0.0.1", caseInsensitive(host)),
   },
   Servers: {
     base_port: setting("9001", port),
@@ -53,27 +62,27 @@ export const SETTINGS = {
   History: {
     revisions: setting("2000000", integer(1, 1_000_000_000)),
     bytes: setting("8589934592", integer(1, 1_099_511_627_776)),
-    auto_compaction_mode: setting("periodic", inAnyCase(oneOf(COMPACTION_MODES))),
-    auto_compaction_retention: setting("0", inAnyCase(retentionValue)),
+    auto_compaction_mode: setting("periodic", caseInsensitive(oneOf(COMPACTION_MODES))),
+    auto_compaction_retention: setting("0", caseInsensitive(retentionValue)),
   },
   TLS: {
     cert: setting("", optionalPath),
     key: setting("", optionalPath),
     ca: setting("", optionalPath),
-    client_auth: setting("true", truth),
+    client_auth: setting("true", booleanReader),
     peer_cert: setting("", optionalPath),
     peer_key: setting("", optionalPath),
     peer_ca: setting("", optionalPath),
-    mode: setting("required", inAnyCase(oneOf(["required", "optional"]))),
-    insecure: setting("false", truth),
-    allow_weak_certificates: setting("false", truth),
+    mode: setting("required", caseInsensitive(oneOf(["required", "optional"]))),
+    insecure: setting("false", booleanReader),
+    allow_weak_certificates: setting("false", booleanReader),
   },
   Auth: {
     token_lifetime_ms: setting("86400000", integer(1000, 31_536_000_000)),
   },
   Log: {
-    level: setting("info", inAnyCase(oneOf(LOG_LEVELS))),
-    accounting: setting("true", truth),
+    level: setting("info", caseInsensitive(oneOf(LOG_LEVELS))),
+    accounting: setting("true", booleanReader),
     slow_call_ms: setting("300", integer(1, 31_536_000_000)),
     slow_apply_ms: setting("100", integer(1, 31_536_000_000)),
   },
@@ -92,7 +101,7 @@ export type SettingValues = {
  *
  * @throws RaftKvError "invalidArgument" for the first setting that is unknown or has a bad value.
  */
-export function readSettings(given: readonly IniSetting[], path: string): SettingValues {
+export function parseIniSettings(given: readonly IniSetting[], path: string): SettingValues {
   const sections = Object.entries(SETTINGS).map(([section, keys]) => {
     const values = Object.entries(keys).map(([key, { default: defaultText, reader }]) => {
       const found = findSetting(given, section, key);

@@ -49,7 +49,7 @@ export const host: ValueReader<string> = {
   read: (text) => (text === "localhost" || isIP(text) !== 0 ? text : null),
 };
 
-export const truth: ValueReader<boolean> = {
+export const booleanReader: ValueReader<boolean> = {
   expected: "true or false",
   read(text) {
     if (/^(?:true|yes|on|1)$/i.test(text)) return true;
@@ -58,7 +58,7 @@ export const truth: ValueReader<boolean> = {
 };
 
 /** Returns a reader that ignores letter case, from one that expects lower case. */
-export function inAnyCase<T>(reader: ValueReader<T>): ValueReader<T> {
+export function caseInsensitive<T>(reader: ValueReader<T>): ValueReader<T> {
   return {
     expected: reader.expected,
     read: (text) => reader.read(text) ?? reader.read(text.toLowerCase()),

@@ -14,7 +14,7 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
   let rest = ~before;
   let at = 0;
   for (; at + 8 <= bytes.length; at += 8)
-    rest = effectOf(rest ^ view.getInt32(at, true), 4 * 256) ^ effectOf(view.getInt32(at + 4, true), 0);
+    rest = lookUpWord(rest ^ view.getInt32(at, true), 4 * 256) ^ lookUpWord(view.getInt32(at + 4, true), 0);
   for (; at < bytes.length; at++) rest = (rest >>> 8) ^ (TABLES[(rest ^ view.getUint8(at)) & 0xff] as number);
   return ~rest >>> 0;
 }
@@ -41,7 +41,7 @@ export function crc32cInPlace(bytes: Uint8Array, before: number): number {
   return crc32c(bytes.subarray(4 * cleared), ~0);
 }
 
-function effectOf(word: number, table: number): number {
+function lookUpWord(word: number, table: number): number {
   return (
     (TABLES[table + 768 + (word & 0xff)] as number) ^
     (TABLES[table + 512 + ((word >>> 8) & 0xff)] as number) ^

@@ -10,7 +10,7 @@ import { fstatSync, writeSync } from "node:fs";
 const MAX_WAITING_BYTES = 4 * 1024 * 1024;
 const RETRY_MS = 10;
 /** How long the flush at exit waits for a stalled reader. */
-const EXIT_PATIENCE_MS = 1000;
+const EXIT_FLUSH_TIMEOUT_MS = 1000;
 /** PIPE_BUF: a pipe that is ready takes this much without waiting. */
 const CHUNK_BYTES = process.platform === "darwin" ? 512 : 4096;
 const POLLOUT = 4;
@@ -21,8 +21,8 @@ export class LogOutput {
   readonly #descriptor: number;
   readonly #isReady: () => boolean;
   readonly #onResumed: (droppedLines: number) => void;
-  readonly #waiting: Uint8Array[] = [];
-  #waitingBytes = 0;
+  readonly #queuedLines: Uint8Array[] = [];
+  #queuedBytes = 0;
   #reportedLines = 0;
   #isRetrying = false;
 
@@ -35,21 +35,25 @@ export class LogOutput {
   }
 
   write(line: string): void {
-    if (this.#waitingBytes >= MAX_WAITING_BYTES) this.#flush();
-    if (this.#waitingBytes >= MAX_WAITING_BYTES) {
+    if (this.#queuedBytes >= MAX_WAITING_BYTES) this.#flush();
+    if (this.#queuedBytes >= MAX_WAITING_BYTES) {
       this.droppedLines += 1;
       return;
     }
     const bytes = Buffer.from(line);
-    this.#waiting.push(bytes);
-    this.#waitingBytes += bytes.length;
+    this.#queuedLines.push(bytes);
+    this.#queuedBytes += bytes.length;
     this.#flush();
   }
 
   /** Writes queued lines until the descriptor would block. Returns whether anything was written. */
   #flush(): boolean {
     let hasWritten = false;
-    for (let line = this.#waiting[0]; line !== undefined && this.#isReady(); line = this.#waiting[0]) {
+    for (
+      let line = this.#queuedLines[0];
+      line !== undefined && this.#isReady();
+      line = this.#queuedLines[0]
+    ) {
       let count = line.length;
       try {
         count = writeSync(this.#descriptor, line, 0, Math.min(line.length, CHUNK_BYTES));
@@ -60,11 +64,11 @@ export class LogOutput {
         this.droppedLines += 1;
         hasWritten = false;
       }
-      this.#waitingBytes -= count;
-      if (count === line.length) this.#waiting.shift();
-      else this.#waiting[0] = line.subarray(count);
+      this.#queuedBytes -= count;
+      if (count === line.length) this.#queuedLines.shift();
+      else this.#queuedLines[0] = line.subarray(count);
     }
-    if (this.#waiting.length > 0) this.#retryLater();
+    if (this.#queuedLines.length > 0) this.#retryLater();
     else if (hasWritten) this.#reportDropped();
     return hasWritten;
   }
@@ -85,9 +89,9 @@ export class LogOutput {
   }
 
   #flushBeforeExit(): void {
-    let giveUpAtMs = performance.now() + EXIT_PATIENCE_MS;
-    while (this.#waiting.length > 0 && performance.now() < giveUpAtMs) {
-      if (this.#flush()) giveUpAtMs = performance.now() + EXIT_PATIENCE_MS;
+    let giveUpAtMs = performance.now() + EXIT_FLUSH_TIMEOUT_MS;
+    while (this.#queuedLines.length > 0 && performance.now() < giveUpAtMs) {
+      if (this.#flush()) giveUpAtMs = performance.now() + EXIT_FLUSH_TIMEOUT_MS;
       else Bun.sleepSync(1);
     }
   }

@@ -24,7 +24,7 @@ export interface Logger {
 const STDERR = 2;
 
 /** The index of the lowest level that is logged. Nothing is logged until `configureLogging` is called. */
-let leastLevel: number = LOG_LEVELS.length;
+let minLevel: number = LOG_LEVELS.length;
 
 export interface LogOutputs {
   readonly descriptors: readonly number[];
@@ -40,13 +40,13 @@ let outputs: LogOutputs = TO_STDERR;
 
 /** Starts logging, from `level` on. */
 export function configureLogging(level: LogLevel, to: LogOutputs = TO_STDERR): void {
-  leastLevel = LOG_LEVELS.indexOf(level);
+  minLevel = LOG_LEVELS.indexOf(level);
   outputs = to;
 }
 
 /** Returns whether debug lines are written, for callers whose fields take work to build. */
 export function isDebugLogged(): boolean {
-  return leastLevel === 0;
+  return minLevel === 0;
 }
 
 /** Returns the logger with that name, for example "server.storage" for `createLogger("server", "storage")`. */
@@ -55,7 +55,7 @@ export function createLogger(...name: readonly string[]): Logger {
   const logAt =
     (level: LogLevel) =>
     (message: string, fields: LogFields = {}): void => {
-      if (LOG_LEVELS.indexOf(level) < leastLevel) return;
+      if (LOG_LEVELS.indexOf(level) < minLevel) return;
       const line = { timeMs: Date.now(), level, logger, message, fields };
       for (const descriptor of outputs.descriptors) {
         const isShort = outputs.format === null ? isatty(descriptor) : outputs.format === "console";
@@ -66,11 +66,11 @@ export function createLogger(...name: readonly string[]): Logger {
   return { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
 }
 
-const opened = new Map<number, LogOutput>();
+const outputsByDescriptor = new Map<number, LogOutput>();
 
 function outputAt(descriptor: number): LogOutput {
-  const output = opened.get(descriptor) ?? new LogOutput(descriptor, reportDropped);
-  opened.set(descriptor, output);
+  const output = outputsByDescriptor.get(descriptor) ?? new LogOutput(descriptor, reportDropped);
+  outputsByDescriptor.set(descriptor, output);
   return output;
 }
 
@@ -79,5 +79,5 @@ function reportDropped(lines: number): void {
 }
 
 export function droppedLogLines(): number {
-  return opened.values().reduce((sum, { droppedLines }) => sum + droppedLines, 0);
+  return outputsByDescriptor.values().reduce((sum, { droppedLines }) => sum + droppedLines, 0);
 }

@@ -28,11 +28,11 @@ export interface Rotation {
   readonly compresses: boolean;
 }
 
-const STAMP = /^(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3})$/;
+const TIMESTAMP_PATTERN = /^(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3})$/;
 
 export class RotatedLog {
   /** Resolves when the full files are compressed, and the surplus ones deleted. */
-  tidied: Promise<void> = Promise.resolve();
+  cleanupDone: Promise<void> = Promise.resolve();
   readonly #path: string;
   readonly #rotation: Rotation;
   #descriptor: number;
@@ -45,7 +45,7 @@ export class RotatedLog {
     this.#rotation = rotation;
     this.#descriptor = this.#open(0o600);
     this.#bytes = fstatSync(this.#descriptor).size;
-    this.#tidyLater();
+    this.#scheduleCleanup();
   }
 
   /** Appends a line. Never throws, because there is nowhere to log a logging failure. */
@@ -83,15 +83,15 @@ export class RotatedLog {
     this.#descriptor = this.#open(fstatSync(full).mode & 0o777);
     this.#bytes = 0;
     closeSync(full);
-    this.#tidyLater();
+    this.#scheduleCleanup();
   }
 
   /** Schedules the compression and pruning of rotated files. After a failure, the next rotation retries. */
-  #tidyLater(): void {
-    this.tidied = this.tidied.then(() => this.#tidy()).catch(() => {});
+  #scheduleCleanup(): void {
+    this.cleanupDone = this.cleanupDone.then(() => this.#pruneAndCompress()).catch(() => {});
   }
 
-  async #tidy(): Promise<void> {
+  async #pruneAndCompress(): Promise<void> {
     const { maxAgeMs, maxBackups, compresses } = this.#rotation;
     const directory = dirname(this.#path);
     const files = new Set(await readdir(directory));
@@ -116,7 +116,9 @@ export class RotatedLog {
   #timeOf(file: string): number {
     const { name, ext } = parse(this.#path);
     const stamp = file.slice(name.length + 1, file.length - ext.length);
-    if (file !== `${name}-${stamp}${ext}` || !STAMP.test(stamp)) return NaN;
-    return Date.parse(stamp.replace(STAMP, this.#rotation.isLocalTime ? "$1:$2:$3" : "$1:$2:$3Z"));
+    if (file !== `${name}-${stamp}${ext}` || !TIMESTAMP_PATTERN.test(stamp)) return NaN;
+    return Date.parse(
+      stamp.replace(TIMESTAMP_PATTERN, this.#rotation.isLocalTime ? "$1:$2:$3" : "$1:$2:$3Z"),
+    );
   }
 }

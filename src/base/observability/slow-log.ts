@@ -5,28 +5,28 @@ const PERIOD_MS = 10_000;
 const LINES_PER_PERIOD = 10;
 
 /** Runs a function later, without keeping the process alive. */
-export type Later = (run: () => void, delayMs: number) => void;
+export type ScheduleTimer = (run: () => void, delayMs: number) => void;
 
-const unrefTimer: Later = (run, delayMs) => void setTimeout(run, delayMs).unref();
+const unrefTimer: ScheduleTimer = (run, delayMs) => void setTimeout(run, delayMs).unref();
 
 /** Logs slow events of one kind. After ten lines in 10 s, one more line counts the rest of that period and describes the slowest of them. */
 export class SlowLog {
   readonly #log: Pick<Logger, "warn">;
   readonly #message: string;
-  readonly #later: Later;
+  readonly #schedule: ScheduleTimer;
   #count = 0;
   #slowest: { readonly tookMs: number; readonly fields: LogFields } | null = null;
 
-  constructor(log: Pick<Logger, "warn">, message: string, later: Later = unrefTimer) {
+  constructor(log: Pick<Logger, "warn">, message: string, later: ScheduleTimer = unrefTimer) {
     this.#log = log;
     this.#message = message;
-    this.#later = later;
+    this.#schedule = later;
   }
 
   /** Calls `describe` only for an event that may be logged. */
   add(tookMs: number, describe: () => LogFields): void {
     this.#count += 1;
-    if (this.#count === 1) this.#later(() => this.#endPeriod(), PERIOD_MS);
+    if (this.#count === 1) this.#schedule(() => this.#endPeriod(), PERIOD_MS);
     if (this.#count <= LINES_PER_PERIOD) this.#log.warn(this.#message, describe());
     else if (tookMs > (this.#slowest?.tookMs ?? -1)) this.#slowest = { tookMs, fields: describe() };
   }

@@ -1,12 +1,12 @@
 import type { ByteString } from "../byte-string.ts";
 import { RaftKvError } from "../errors.ts";
-import { part } from "../part.ts";
+import { sliceOrCopy } from "../part.ts";
 import { decodeTextAt } from "../text.ts";
 
 /** The wire types of protobuf. */
 const INTEGER = 0;
 const EIGHT_BYTES = 1;
-const WITH_LENGTH = 2;
+const LENGTH_DELIMITED = 2;
 const GROUP = 3;
 const GROUP_END = 4;
 const FOUR_BYTES = 5;
@@ -15,8 +15,8 @@ const FOUR_BYTES = 5;
 const MAX_INTEGER = 2 ** 63 - 1024;
 
 /** Converts between an integer of 64 bits and its halves, the low one first. Arithmetic with bigints would allocate at each step. */
-export const WHOLE = new BigInt64Array(1);
-export const HALVES = new Int32Array(WHOLE.buffer);
+export const INT64_SCRATCH = new BigInt64Array(1);
+export const INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 
 /** Returns the nearest number that is still an int64. `Number` would round 2^63 - 1 up, and that is written as a negative one. */
 export function nearestInteger(value: bigint): number {
@@ -30,7 +30,7 @@ export function integerTag(field: number): number {
 
 /** Returns the tag of a field of type string or bytes, or of a message. */
 export function bytesTag(field: number): number {
-  return 8 * field + WITH_LENGTH;
+  return 8 * field + LENGTH_DELIMITED;
 }
 
 /** A position in an encoded message. All methods throw RaftKvError "invalidArgument" if the message is not valid. */
@@ -129,9 +129,9 @@ export class MessageCursor {
       if (shift < 32) low |= group << shift;
       if (shift >= 28) high |= shift === 28 ? group >>> 4 : group << (shift - 32);
       if (byte >= 0x80) continue;
-      HALVES[0] = low;
-      HALVES[1] = high;
-      return WHOLE[0] as bigint;
+      INT64_SCRATCH_HALVES[0] = low;
+      INT64_SCRATCH_HALVES[1] = high;
+      return INT64_SCRATCH[0] as bigint;
     }
     throw malformed("an integer has more than 64 bits");
   }
@@ -148,7 +148,7 @@ export class MessageCursor {
   /** Reads a string, bytes or a message, as a view if it is long. */
   view(): Buffer {
     const start = this.#skipBytes();
-    return part(this.bytes, start, this.at);
+    return sliceOrCopy(this.bytes, start, this.at);
   }
 
   advance(byteLength: number): void {
@@ -162,7 +162,7 @@ export class MessageCursor {
     for (let type = wireType; ; type = this.integer() & 7) {
       if (type === INTEGER) this.wideInteger();
       else if (type === EIGHT_BYTES) this.advance(8);
-      else if (type === WITH_LENGTH) this.#skipBytes();
+      else if (type === LENGTH_DELIMITED) this.#skipBytes();
       else if (type === FOUR_BYTES) this.advance(4);
       else if (type === GROUP) openGroups += 1;
       else if (type === GROUP_END && openGroups > 0) openGroups -= 1;

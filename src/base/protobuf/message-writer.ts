@@ -1,5 +1,5 @@
 import { writeByteString, type ByteRange, type ByteString } from "../byte-string.ts";
-import { bytesTag, HALVES, integerTag, WHOLE } from "./message-cursor.ts";
+import { bytesTag, INT64_SCRATCH_HALVES, integerTag, INT64_SCRATCH } from "./message-cursor.ts";
 
 /**
  * The number of a field, and its value. An integer is an int64, a bool or an enum, and a bigint if it can be 2^53 or more;
@@ -9,9 +9,9 @@ export type Field = readonly [number: number, value: FieldValue];
 
 type FieldValue = number | bigint | ByteString | Uint8Array;
 
-const FIRST_BYTES = 16 * 1024;
+const INITIAL_CAPACITY = 16 * 1024;
 /** Larger buffers are not kept for the next message. A full batch of entries fits. */
-const KEPT_BYTES = 1024 * 1024;
+const MAX_RETAINED_BYTES = 1024 * 1024;
 
 /**
  * Encodes a protobuf message back to front, because a field's length precedes its content but is known only afterwards.
@@ -24,7 +24,7 @@ export class MessageWriter {
   #start: number;
 
   /** The buffer grows beyond `capacity` if necessary. */
-  constructor(capacity = FIRST_BYTES) {
+  constructor(capacity = INITIAL_CAPACITY) {
     this.#bytes = Buffer.allocUnsafe(capacity);
     this.#start = this.#bytes.length;
   }
@@ -50,7 +50,7 @@ export class MessageWriter {
 
   /** Empties the writer for the next message. */
   clear(): void {
-    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
+    if (this.#bytes.length > MAX_RETAINED_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_CAPACITY);
     this.#start = this.#bytes.length;
   }
 
@@ -158,9 +158,9 @@ export class MessageWriter {
 
   /** Writes an int64 as a varint, without the loss of precision that a number has from 2^53 on. */
   bigInteger(value: bigint): void {
-    WHOLE[0] = value;
-    let low = HALVES[0] as number;
-    let high = HALVES[1] as number;
+    INT64_SCRATCH[0] = value;
+    let low = INT64_SCRATCH_HALVES[0] as number;
+    let high = INT64_SCRATCH_HALVES[1] as number;
     const bits = high === 0 ? 32 - Math.clz32(low | 1) : 64 - Math.clz32(high);
     const groups = ((bits + 6) / 7) | 0;
     let at = this.reserve(groups);

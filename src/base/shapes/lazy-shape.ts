@@ -5,7 +5,7 @@ import type { builders } from "./builders.ts";
 type Builders = typeof builders;
 
 /** The type that a lazily built zod schema parses to. */
-export type Shaped<Shape extends () => z.ZodType> = z.infer<ReturnType<Shape>>;
+export type InferShape<Shape extends () => z.ZodType> = z.infer<ReturnType<Shape>>;
 
 export function zod(): Builders {
   return (require("./builders.ts") as { readonly builders: Builders }).builders;

@@ -8,7 +8,7 @@ declare const BUILD_VERSION: string | undefined;
 declare const BUILD_COMMIT: string | undefined;
 declare const BUILD_COMPILER: string | undefined;
 
-export const VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
+export const RAFTKV_VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
 const COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
 const COMPILER = typeof BUILD_COMPILER === "string" ? BUILD_COMPILER : "jit";
 
@@ -21,9 +21,9 @@ export const versionCommand = command({
   async run() {
     const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
     return done(
-      `raftkv ${VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION}, compiler ${COMPILER})`,
+      `raftkv ${RAFTKV_VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION}, compiler ${COMPILER})`,
       {
-        version: VERSION,
+        version: RAFTKV_VERSION,
         commit: COMMIT,
         fileFormat: NEWEST_FORMAT,
         clusterVersion: SUPPORTED_VERSION,

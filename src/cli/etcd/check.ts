@@ -9,12 +9,12 @@ import {
   type Findings,
 } from "../../server/lifecycle/steps/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
-import { UsageError, type Done } from "../shared/result.ts";
+import { UsageError, type FinishedResult } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import { clientLimitsOf } from "./client-limits.ts";
 import { dataDirectoryOf } from "./flags.ts";
-import { readSettings } from "./image/image-settings.ts";
-import { findPlace } from "./peers/own-place.ts";
+import { readEtcdSettings } from "./image/image-settings.ts";
+import { discoverIdentity } from "./peers/own-place.ts";
 import { rootPasswordOf, systemWithSecret } from "./secrets.ts";
 import { checkDiscovery, creationOfFlags } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
@@ -23,10 +23,10 @@ import {
   CLIENT_PORT_FLAGS,
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
-  tolerating,
+  withFlagFallback,
   warnOfIgnored,
 } from "../legacy/tolerance.ts";
-import type { Flags, Settings } from "./flag-table.ts";
+import type { EtcdFlags, Settings } from "./flag-table.ts";
 import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
@@ -45,17 +45,17 @@ export function isCheckFlag(arg: string): boolean {
 }
 
 /** Runs --check. The exit code is 1 if a start would be refused. Startup warnings go to stderr. */
-export async function checkStart(args: readonly string[]): Promise<Done> {
+export async function checkStart(args: readonly string[]): Promise<FinishedResult> {
   configureLogging("warn", { descriptors: [STDERR], format: "console" });
   const findings: Findings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
-  const given = await attempt(findings, () => readSettings(flagArgs, process.env));
+  const given = await attempt(findings, () => readEtcdSettings(flagArgs, process.env));
   if (given === null) return report(findings, NO_PLAN);
-  const place = await attempt(findings, () =>
-    checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => findPlace(given)),
+  const identity = await attempt(findings, () =>
+    checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => discoverIdentity(given)),
   );
-  const withSecret = place && (await attempt(findings, () => systemWithSecret(place, process.env)));
-  const settings = { ...given, flags: place?.flags ?? given.flags };
+  const withSecret = identity && (await attempt(findings, () => systemWithSecret(identity, process.env)));
+  const settings = { ...given, flags: identity?.flags ?? given.flags };
   const provesMembers = (await checkFlags(settings, findings)) || withSecret !== null;
   return report(
     findings,
@@ -71,19 +71,23 @@ async function checkFlags(settings: Settings, findings: Findings): Promise<boole
     () => withUsableLogFlags(settings, checkLogOutputs),
     () => rootPasswordOf(settings.flags, process.env),
     () => bumpOf(settings.flags),
-    () => tolerating(settings, TOKEN_FLAGS, clientLimitsOf),
+    () => withFlagFallback(settings, TOKEN_FLAGS, clientLimitsOf),
   ])
     await attempt<unknown>(findings, step);
   const needsCertificates = await attempt(findings, () =>
-    tolerating(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
+    withFlagFallback(settings, PEER_PORT_FLAGS, (flags) => checkPeerPort(flags, directory)),
   );
   await attempt(findings, () =>
-    tolerating(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
+    withFlagFallback(settings, CLIENT_PORT_FLAGS, (flags) => checkClientPorts(flags, directory)),
   );
   return needsCertificates === true;
 }
 
-async function checkFiles(flags: Flags, provesMembers: boolean, findings: Findings): Promise<ConversionPlan> {
+async function checkFiles(
+  flags: EtcdFlags,
+  provesMembers: boolean,
+  findings: Findings,
+): Promise<ConversionPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
     const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
@@ -116,7 +120,7 @@ async function attempt<T>(findings: Findings, step: () => T | Promise<T>): Promi
   }
 }
 
-function report(findings: Findings, { cluster, data, isIncomplete }: ConversionPlan): Done {
+function report(findings: Findings, { cluster, data, isIncomplete }: ConversionPlan): FinishedResult {
   // Deduplicate the refusals, because two checks can fail for the same reason.
   const [refusals, warnings] = [[...new Set(findings.refusals)], findings.warnings];
   const members = (cluster?.members ?? []).map(({ id, address, voter }) => ({

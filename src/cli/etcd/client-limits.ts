@@ -4,14 +4,14 @@ import { DEFAULT_BCRYPT_COST } from "../../auth/passwords.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
 import type { ServerOptions } from "../../server/options.ts";
-import type { Flags } from "./flag-table.ts";
+import type { EtcdFlags } from "./flag-table.ts";
 
 /** The token TTL that etcd uses for --auth-token-ttl=0. */
 const DEFAULT_TOKEN_SECONDS = 300;
 
 /** Converts the limit and token flags to server options. Rejects with RaftKvError for unusable JWT keys. */
 export async function clientLimitsOf(
-  flags: Flags,
+  flags: EtcdFlags,
 ): Promise<Pick<ServerOptions, "requestLimits" | "maxLearners" | "tokens" | "bcryptCost" | "servesJson">> {
   const maxBytes = Math.min(flags["max-request-bytes"], MAX_RAISED_REQUEST_BYTES);
   if (maxBytes < flags["max-request-bytes"]) {
@@ -34,7 +34,7 @@ export async function clientLimitsOf(
 }
 
 /** Returns --bcrypt-cost or, as in etcd, the default if it is out of range. */
-function bcryptCostOf({ "bcrypt-cost": given }: Flags): number {
+function bcryptCostOf({ "bcrypt-cost": given }: EtcdFlags): number {
   if (given >= 4 && given <= 31) return given;
   createLogger("server").warn("--bcrypt-cost is not from 4 to 31: the default is used", { given });
   return DEFAULT_BCRYPT_COST;
@@ -43,7 +43,7 @@ function bcryptCostOf({ "bcrypt-cost": given }: Flags): number {
 async function tokensOf({
   "auth-token": kind,
   "auth-token-ttl": seconds,
-}: Flags): Promise<ServerOptions["tokens"]> {
+}: EtcdFlags): Promise<ServerOptions["tokens"]> {
   if (kind.kind === "jwt") return { lifetimeMs: kind.lifetimeMs, jwt: await loadJwtKeys(kind) };
   // Cap the lifetime at ten years, so that the expiry time stays a safe integer.
   const lifetimeMs = 1000 * Math.min(seconds || DEFAULT_TOKEN_SECONDS, 315_360_000);

@@ -1,7 +1,7 @@
 /** Turns etcd's configuration file, in YAML or JSON, into the equivalent flags. */
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { HONOURED } from "./flag-table.ts";
+import { SUPPORTED_FLAGS } from "./flag-table.ts";
 import { readYamlFile } from "./yaml-file.ts";
 
 export interface Setting {
@@ -15,7 +15,7 @@ export interface Setting {
   readonly isTolerated?: boolean;
 }
 
-const PARAMETERS: Parameters = HONOURED;
+const PARAMETERS: Parameters = SUPPORTED_FLAGS;
 
 /** For each section, the flag that a key in it stands for. */
 const SECTIONS: ReadonlyMap<string, (key: string) => string> = new Map([

@@ -13,20 +13,20 @@ import {
   goInteger,
   label,
   logLevel,
-  matching,
+  regexReader,
   namedUrls,
   origins,
   peerUrls,
   quotaBytes,
-  texts,
+  textList,
   tlsVersion,
   tokenKind,
 } from "./flag-values.ts";
 
-export type Flags = ValuesOf<typeof HONOURED>;
+export type EtcdFlags = ValuesOf<typeof SUPPORTED_FLAGS>;
 
 export interface Settings {
-  readonly flags: Flags;
+  readonly flags: EtcdFlags;
   /** For each flag that was given, its spelling or its variable. */
   readonly sources: ReadonlyMap<string, string>;
   /** The ETCD_* variables that match no flag. */
@@ -49,7 +49,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
 }
 
 /** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
-export const OWN_FLAGS = {
+export const RAFTKV_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),
   rejoin: flag(
@@ -64,12 +64,12 @@ export const OWN_FLAGS = {
   ),
   "stateful-set": option(
     "NAME",
-    matching(/^[a-z\d](?:[a-z\d.-]*[a-z\d])?$/, "the name of a StatefulSet"),
+    regexReader(/^[a-z\d](?:[a-z\d.-]*[a-z\d])?$/, "the name of a StatefulSet"),
     "Not in etcd: as --auto-join, and follow the size of this StatefulSet, in which the member runs",
   ),
   "replace-cluster": option(
     "ORDER",
-    matching(
+    regexReader(
       /^[\w-]+(?:@\d{1,15})?(?::(?:restore|empty|force:[^:,]+(?::[^:,]+)?))?$/,
       "an order from the log of a member without a leader, or ID or ID@TERM",
     ),
@@ -77,7 +77,10 @@ export const OWN_FLAGS = {
   ),
   survivor: option(
     "NAME[:LOST+LOST]",
-    matching(/^[^:,]+(?::[^:,]+)?$/, "the name of one member, such as m0, or m0:m1+m2 with the lost members"),
+    regexReader(
+      /^[^:,]+(?::[^:,]+)?$/,
+      "the name of one member, such as m0, or m0:m1+m2 with the lost members",
+    ),
     "Not in etcd: the member whose data --replace-cluster keeps, and the members that are lost for good",
   ),
   "secret-file": option(
@@ -104,7 +107,7 @@ export const OWN_FLAGS = {
 } satisfies Parameters;
 
 /** The flags that take effect. */
-export const HONOURED = {
+export const SUPPORTED_FLAGS = {
   "config-file": option(
     "FILE",
     filePath,
@@ -213,11 +216,11 @@ export const HONOURED = {
   "log-level": option("LEVEL", logLevel, "Log from this level on", "info"),
   "log-outputs": option(
     "TARGETS",
-    texts,
+    textList,
     "Log to stderr, stdout or files. default and systemd/journal mean stderr",
     "default",
   ),
-  "log-output": option("TARGETS", texts, "The name of --log-outputs in etcd 3.4"),
+  "log-output": option("TARGETS", textList, "The name of --log-outputs in etcd 3.4"),
   "log-format": option(
     "FORMAT",
     oneOf(["json", "console"]),
@@ -243,12 +246,12 @@ export const HONOURED = {
   "client-crl-file": option("FILE", filePath, "Refuse the clients whose certificates this list revokes"),
   "client-cert-allowed-cn": option(
     "NAMES",
-    texts,
+    textList,
     "Serve only clients whose certificate has one of these common names",
   ),
   "client-cert-allowed-hostname": option(
     "NAMES",
-    texts,
+    textList,
     "Serve only clients whose certificate is valid for one of these hosts",
   ),
   "peer-cert-file": option("FILE", filePath, "The certificate for connections between members"),
@@ -265,12 +268,12 @@ export const HONOURED = {
   "peer-crl-file": option("FILE", filePath, "Refuse the members whose certificates this list revokes"),
   "peer-cert-allowed-cn": option(
     "NAMES",
-    texts,
+    textList,
     "Serve only members whose certificate has one of these common names",
   ),
   "peer-cert-allowed-hostname": option(
     "NAMES",
-    texts,
+    textList,
     "Serve only members whose certificate is valid for one of these hosts",
   ),
   "peer-skip-client-san-verification": optionalFlag(
@@ -280,16 +283,20 @@ export const HONOURED = {
   "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
   "cipher-suites": option(
     "NAMES",
-    texts,
+    textList,
     "Allow only these cipher suites in TLS 1.2, by the names that Go gives them",
   ),
   cors: option("ORIGINS", origins, "Let pages of these origins call the client URLs; *: all"),
-  "host-whitelist": option("HOSTS", texts, "Without TLS, answer only HTTP requests for these hosts; *: all"),
+  "host-whitelist": option(
+    "HOSTS",
+    textList,
+    "Without TLS, answer only HTTP requests for these hosts; *: all",
+  ),
   version: flag("Print the version of etcd whose API this is"),
-  ...OWN_FLAGS,
+  ...RAFTKV_FLAGS,
 } satisfies Parameters;
 
-export interface WithoutMeaning {
+export interface IgnoredFlagGroup {
   readonly reason: string;
   /** Flags with a value. */
   readonly options?: readonly string[];
@@ -300,7 +307,7 @@ export interface WithoutMeaning {
 }
 
 /** Flags that are accepted but ignored. Each is logged with its reason. */
-export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
+export const IGNORED_FLAGS: readonly IgnoredFlagGroup[] = [
   {
     reason: "RaftKV has no bbolt database, and frees space by itself",
     options: [
@@ -419,7 +426,7 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
   },
 ];
 
-export interface Refused {
+export interface RefusedFlagGroup {
   readonly instead: string;
   readonly options?: readonly string[];
   /** Values that turn the feature off, and so are accepted like an empty value. */
@@ -430,7 +437,7 @@ export interface Refused {
 }
 
 /** Unsupported flags and subcommands that prevent the member from starting. */
-export const REFUSED: readonly Refused[] = [
+export const REFUSED_FLAGS: readonly RefusedFlagGroup[] = [
   {
     instead:
       "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",

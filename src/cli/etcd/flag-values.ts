@@ -1,7 +1,7 @@
 /** The values of etcd's flags, in every spelling that etcd takes. */
 import { formatUrl, parseUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { JWT_METHODS, type TokenKind } from "../../base/config/token-kind.ts";
-import { goDurationMs, inAnyCase, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
+import { goDurationMs, caseInsensitive, oneOf, type ValueReader } from "../../base/config/value-reader.ts";
 import { LOG_LEVELS, type LogLevel } from "../../base/observability/log-line.ts";
 
 type List<T> = readonly [T, ...T[]];
@@ -82,11 +82,11 @@ export const namedUrls: ValueReader<List<NamedUrl>> = {
   },
 };
 
-export function matching(form: RegExp, expected: string): ValueReader<string> {
+export function regexReader(form: RegExp, expected: string): ValueReader<string> {
   return { expected, read: (text) => (form.test(text) ? text : null) };
 }
 
-export const texts: ValueReader<List<string>> = listOf("names, separated by commas", (text) => text);
+export const textList: ValueReader<List<string>> = listOf("names, separated by commas", (text) => text);
 
 export const origins: ValueReader<List<string>> = listOf(
   "* or origins such as https://example.com:8443, separated by commas",
@@ -134,7 +134,7 @@ const OTHER_LEVELS: ReadonlyMap<string, LogLevel> = new Map([
   ["fatal", "error"],
 ]);
 
-export const logLevel: ValueReader<LogLevel> = inAnyCase({
+export const logLevel: ValueReader<LogLevel> = caseInsensitive({
   expected: `one of ${LOG_LEVELS.join(", ")}, panic, fatal`,
   read: (text) => oneOf(LOG_LEVELS).read(text) ?? OTHER_LEVELS.get(text) ?? null,
 });

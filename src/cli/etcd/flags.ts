@@ -4,38 +4,45 @@ import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { suggestion } from "../shared/suggestion.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
-import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING, type Flags, type Settings } from "./flag-table.ts";
+import {
+  SUPPORTED_FLAGS,
+  RAFTKV_FLAGS,
+  REFUSED_FLAGS,
+  IGNORED_FLAGS,
+  type EtcdFlags,
+  type Settings,
+} from "./flag-table.ts";
 import {
   IGNORED_SWITCHES,
   isToleratedFlag,
   isToleratedVariable,
   isUnsetVariable,
 } from "../legacy/tolerance.ts";
-import { overruled, withJoiningFlags } from "./peers/joining-flags.ts";
+import { flagsIgnoredByAutoJoin, withJoiningFlags } from "./peers/joining-flags.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
-export type Environment = Readonly<Record<string, string | undefined>>;
+export type EnvVariables = Readonly<Record<string, string | undefined>>;
 
-const PARAMETERS: Parameters = HONOURED;
+const PARAMETERS: Parameters = SUPPORTED_FLAGS;
 
 const GATES = "feature-gates";
 
 const SWITCHES: ReadonlySet<string> = new Set([
   ...Object.keys(PARAMETERS).filter((name) => PARAMETERS[name]?.placeholder === null),
-  ...WITHOUT_MEANING.flatMap(({ switches = [] }) => switches),
+  ...IGNORED_FLAGS.flatMap(({ switches = [] }) => switches),
 ]);
 
-const REASONS: ReadonlyMap<string, string> = new Map(
-  WITHOUT_MEANING.flatMap(({ reason, options = [], switches = [] }) =>
+const IGNORE_REASONS: ReadonlyMap<string, string> = new Map(
+  IGNORED_FLAGS.flatMap(({ reason, options = [], switches = [] }) =>
     [...options, ...switches].map((name) => [name, reason] as const),
   ),
 );
 
-const KNOWN: ReadonlySet<string> = new Set([
+const KNOWN_FLAGS: ReadonlySet<string> = new Set([
   ...Object.keys(PARAMETERS),
-  ...REASONS.keys(),
-  ...REFUSED.flatMap(({ options = [] }) => options),
+  ...IGNORE_REASONS.keys(),
+  ...REFUSED_FLAGS.flatMap(({ options = [] }) => options),
   GATES,
 ]);
 
@@ -50,14 +57,14 @@ const OTHER_VARIABLES: ReadonlySet<string> = new Set([
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
 /** Parses etcd's settings. Flags override variables, and --config-file replaces both. Throws UsageError. */
-export function readFlags(args: readonly string[], environment: Environment): Settings {
+export function readFlags(args: readonly string[], environment: EnvVariables): Settings {
   const typed = byName(fromArguments(args));
   // With --version, skip the variables and the config file, so that their errors cannot block it.
   const isVersion = isTrue(typed.get("version"));
   const outer = isVersion ? typed : byName([...fromEnvironment(environment), ...typed.values()]);
   const path = isVersion ? "" : (outer.get("config-file")?.text ?? "");
   const isKept = ({ name }: Setting): boolean =>
-    path === "" || name === "config-file" || Object.hasOwn(OWN_FLAGS, name);
+    path === "" || name === "config-file" || Object.hasOwn(RAFTKV_FLAGS, name);
   const inFile = path === "" ? [] : settingsInFile(path).filter(({ name }) => name !== "version");
   const given = byName([...inFile, ...outer.values().filter(isKept)]);
   if (
@@ -70,9 +77,9 @@ export function readFlags(args: readonly string[], environment: Environment): Se
   const values = valuesOf(given);
   const flags = isVersion ? values : withJoiningFlags(values);
   const unused = [
-    ...(flags["auto-join"] ? overruled(values) : []),
+    ...(flags["auto-join"] ? flagsIgnoredByAutoJoin(values) : []),
     ...unusable,
-    ...given.values().flatMap(withoutEffect),
+    ...given.values().flatMap(ignoredPartsOf),
     ...outer
       .values()
       .filter((setting) => !isKept(setting))
@@ -97,7 +104,7 @@ export function readFlags(args: readonly string[], environment: Environment): Se
   };
 }
 
-function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }: Flags): string | null {
+function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }: EtcdFlags): string | null {
   if (domain === null) return null;
   if (listed !== null) return "--discovery-srv and --initial-cluster exclude each other";
   const isDomain = /^[\w-]+(?:\.[\w-]+)*\.?$/.test(domain);
@@ -106,7 +113,7 @@ function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }
     : `--discovery-srv must be a domain such as example.com, not ${JSON.stringify(domain)}`;
 }
 
-export function dataDirectoryOf(flags: Flags): string {
+export function dataDirectoryOf(flags: EtcdFlags): string {
   return resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
 }
 
@@ -114,7 +121,7 @@ export function dataDirectoryOf(flags: Flags): string {
 function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: string, reason: string])[] {
   return [...given.values()].flatMap((setting) => {
     try {
-      withoutEffect(setting);
+      ignoredPartsOf(setting);
       valuesOf(new Map([[setting.name, setting]]));
       return [];
     } catch (error) {
@@ -145,7 +152,7 @@ function currentName(name: string): string {
 function flagOf(variable: string): string | null {
   if (!/^ETCD_[A-Z\d_]+$/.test(variable) || OTHER_VARIABLES.has(variable)) return null;
   const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
-  return KNOWN.has(currentName(name)) ? name : null;
+  return KNOWN_FLAGS.has(currentName(name)) ? name : null;
 }
 
 /** Returns whether an ETCD_* variable matches no flag. That is not an error: other programs set ETCD_IMAGE, for example. */
@@ -153,7 +160,7 @@ function isUnknownVariable(variable: string): boolean {
   return variable.startsWith("ETCD_") && !OTHER_VARIABLES.has(variable) && flagOf(variable) === null;
 }
 
-function* fromEnvironment(environment: Environment): Generator<Setting> {
+function* fromEnvironment(environment: EnvVariables): Generator<Setting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
     const name = flagOf(variable);
     if (name === null || isUnsetVariable(currentName(name), text)) continue;
@@ -162,7 +169,7 @@ function* fromEnvironment(environment: Environment): Generator<Setting> {
 }
 
 function* fromArguments(args: readonly string[]): Generator<Setting> {
-  const refused = REFUSED.find(({ subcommands }) => subcommands?.includes(args[0] ?? ""));
+  const refused = REFUSED_FLAGS.find(({ subcommands }) => subcommands?.includes(args[0] ?? ""));
   if (refused !== undefined) throw new UsageError(`"etcd ${args[0]}" is not supported: ${refused.instead}`);
   const rest = args.values();
   for (const arg of rest) {
@@ -171,10 +178,10 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
     const [, name, value] = /^--?([^=-][^=]*)(?:=(.*))?$/s.exec(arg) ?? [];
     if (name === undefined) throw new UsageError(`unexpected argument ${JSON.stringify(word)}`);
     const isTolerated = isToleratedFlag(currentName(name));
-    if (!KNOWN.has(currentName(name)) && !isTolerated) {
+    if (!KNOWN_FLAGS.has(currentName(name)) && !isTolerated) {
       const hint = suggestion(
         `--${name}`,
-        Array.from(KNOWN, (each) => `--${each}`),
+        Array.from(KNOWN_FLAGS, (each) => `--${each}`),
       );
       throw new UsageError(`--${name} is not supported: "raftkv etcd --help" lists the flags${hint}`);
     }
@@ -186,12 +193,13 @@ function* fromArguments(args: readonly string[]): Generator<Setting> {
 }
 
 /** Returns the ignored flag or feature gates of a setting, with reasons. Throws UsageError if the setting is refused. */
-function withoutEffect(setting: Setting): readonly (readonly [name: string, reason: string])[] {
+function ignoredPartsOf(setting: Setting): readonly (readonly [name: string, reason: string])[] {
   const { name, text, source } = setting;
   if (text === "" || Object.hasOwn(PARAMETERS, name)) return [];
   if (name === GATES) return gatesIn(text, source);
-  const refused = REFUSED.find(({ options }) => options?.includes(name));
-  if (refused === undefined) return [[name, REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
+  const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
+  if (refused === undefined)
+    return [[name, IGNORE_REASONS.get(name) ?? "etcd 3.4 to 3.7 have no such setting"]];
   if (refused.unusedWithData !== undefined) return [[name, refused.unusedWithData]];
   const refusal = refusalOf(setting);
   if (refusal === null) return [];
@@ -199,7 +207,7 @@ function withoutEffect(setting: Setting): readonly (readonly [name: string, reas
 }
 
 function refusalOf({ name, text, source }: Setting): string | null {
-  const refused = REFUSED.find(({ options }) => options?.includes(name));
+  const refused = REFUSED_FLAGS.find(({ options }) => options?.includes(name));
   if (refused === undefined || text === "" || refused.harmless?.includes(text)) return null;
   return `${source} is not supported: ${refused.instead}`;
 }
@@ -208,14 +216,14 @@ function gatesIn(text: string, source: string): readonly (readonly [name: string
   const parts = text.split(",").filter((part) => part.trim() !== "");
   return parts.map((part) => {
     const [gate = "", value = ""] = part.split("=").map((word) => word.trim());
-    const row = WITHOUT_MEANING.find(({ gates }) => gates?.includes(gate));
+    const row = IGNORED_FLAGS.find(({ gates }) => gates?.includes(gate));
     if (row === undefined) throw new UsageError(`${source} has the unknown gate ${JSON.stringify(gate)}`);
     if (!BOOLEAN.test(value)) throw new UsageError(`${source} needs ${gate}=true or ${gate}=false`);
     return [gate, row.reason];
   });
 }
 
-function valuesOf(given: ReadonlyMap<string, Setting>): Flags {
+function valuesOf(given: ReadonlyMap<string, Setting>): EtcdFlags {
   const values = Object.entries(PARAMETERS).map(([name, parameter]) => {
     const { text, source } = given.get(name) ?? { text: "", source: `--${name}` };
     const value = text || parameter.default;
@@ -226,7 +234,7 @@ function valuesOf(given: ReadonlyMap<string, Setting>): Flags {
         : parameter.read(value, source),
     ];
   });
-  const flags: Flags = Object.fromEntries(values);
+  const flags: EtcdFlags = Object.fromEntries(values);
   if (flags["tls-min-version"] === "TLS1.3" && flags["tls-max-version"] === "TLS1.2") {
     throw new UsageError("--tls-min-version is above --tls-max-version");
   }

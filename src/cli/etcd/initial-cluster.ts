@@ -11,10 +11,10 @@ import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { NamedUrl } from "./flags.ts";
-import { checkFounders, foundersIn } from "./peers/peer-lists.ts";
-import type { Flags, Settings } from "./flag-table.ts";
+import { checkInitialMembers, initialMemberUrls } from "./peers/peer-lists.ts";
+import type { EtcdFlags, Settings } from "./flag-table.ts";
 import { serverIn } from "../../server/lifecycle/facts/read-local.ts";
-import type { Creation, ManualIntent, Origin } from "../../server/lifecycle/model/intent.ts";
+import type { Creation, ManualIntent, ClusterOrigin } from "../../server/lifecycle/model/intent.ts";
 import type { Conversion } from "../../server/options.ts";
 
 /** How long to wait for host names to resolve. As in etcd, a new pod's name can take a while to appear in DNS. */
@@ -22,7 +22,7 @@ const RESOLVE_MS = 30_000;
 const RESOLVE_PAUSE_MS = 1000;
 
 /** Resolves to null unless the directory has files of etcd. Rejects with RaftKvError. */
-export async function conversionOf(flags: Flags, directory: string): Promise<Conversion | null> {
+export async function conversionOf(flags: EtcdFlags, directory: string): Promise<Conversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
     withoutForcedBump(flags),
@@ -37,12 +37,12 @@ export async function conversionOf(flags: Flags, directory: string): Promise<Con
  * RaftKvError.
  */
 export async function manualIntentOf(
-  flags: Flags,
+  flags: EtcdFlags,
   directory: string,
   stop: AbortSignal,
 ): Promise<ManualIntent> {
-  // `originOf` validates --bump-revision, --mark-compacted and --at even where they have no effect.
-  const { bump } = originOf(flags);
+  // `bootstrapOriginOf` validates --bump-revision, --mark-compacted and --at even where they have no effect.
+  const { bump } = bootstrapOriginOf(flags);
   const listed = initialUrls(flags).filter(({ name }) => name === flags.name);
   const advertised = listed.length === 0 ? [] : (flags["initial-advertise-peer-urls"] ?? []);
   return {
@@ -56,12 +56,12 @@ export async function manualIntentOf(
 }
 
 /** Clears a --bump-revision that belongs to --force-new-cluster, so that it is not mistaken for a restore request. */
-function withoutForcedBump(flags: Flags): Flags {
+function withoutForcedBump(flags: EtcdFlags): EtcdFlags {
   const bumpsNoBackup = flags["force-new-cluster"] && flags.restore === null;
   return bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
 }
 
-async function creationIn(flags: Flags, directory: string, stop: AbortSignal): Promise<Creation | null> {
+async function creationIn(flags: EtcdFlags, directory: string, stop: AbortSignal): Promise<Creation | null> {
   if (await needsConversion(new OsFileSystem(), directory)) return null;
   if ((await serverIn(new OsFileSystem(), directory)) !== null) {
     warnNotRestored(
@@ -80,7 +80,7 @@ async function creationIn(flags: Flags, directory: string, stop: AbortSignal): P
 }
 
 /** Resolves to how a member without files gets them. Rejects with UsageError. */
-export async function creationOfFlags(flags: Flags, stop: AbortSignal): Promise<Creation> {
+export async function creationOfFlags(flags: EtcdFlags, stop: AbortSignal): Promise<Creation> {
   const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
   const listed = urls.filter(({ name }) => name === flags.name);
   if (listed.length === 0)
@@ -93,15 +93,15 @@ export async function creationOfFlags(flags: Flags, stop: AbortSignal): Promise<
     return { kind: flags.rejoin ? "lost" : "added" };
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
-  const named = foundersIn(urls);
-  checkFounders(named);
+  const named = initialMemberUrls(urls);
+  checkInitialMembers(named);
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
   const id = named.findIndex(({ name }) => name === flags.name);
-  return { kind: "bootstrap", id, members, origin: originOf(flags), sharedFlags: "flags" };
+  return { kind: "bootstrap", id, members, origin: bootstrapOriginOf(flags), sharedFlags: "flags" };
 }
 
 /** Returns what a new cluster starts from: its token, backup and revision bump. Throws UsageError. */
-export function originOf(flags: Flags): Origin {
+export function bootstrapOriginOf(flags: EtcdFlags): ClusterOrigin {
   const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
   return { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump: bumpOf(flags) };
 }
@@ -120,7 +120,7 @@ export async function hasData(directory: string): Promise<boolean> {
 }
 
 /** Returns the addresses of the other members in --initial-cluster. */
-export function contactsOf(flags: Flags): readonly string[] {
+export function initialPeerAddresses(flags: EtcdFlags): readonly string[] {
   return initialUrls(flags)
     .filter(({ name }) => name !== flags.name)
     .map(formatAddress);
@@ -152,7 +152,7 @@ async function requireListed(
 }
 
 /** Warns that restore flags were ignored. This is not an error, because a service manager reuses the flags at every start. */
-function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string): void {
+function warnNotRestored({ restore, "bump-revision": bump }: EtcdFlags, why: string): void {
   if (restore !== null || bump > 0)
     createLogger("server").warn(`nothing was restored: ${why}`, { restore, bump });
 }
@@ -161,13 +161,13 @@ function warnNotRestored({ restore, "bump-revision": bump }: Flags, why: string)
  * Warns of a WAL without a database, which etcd could rebuild from. This is not an error, because a conversion leaves
  * one too.
  */
-async function warnOfUnusedLog({ "wal-dir": logDirectory }: Flags, directory: string): Promise<void> {
+async function warnOfUnusedLog({ "wal-dir": logDirectory }: EtcdFlags, directory: string): Promise<void> {
   if (logDirectory === null || (await logFilesIn(new OsFileSystem(), logDirectory)).length === 0) return;
   const why = `${directory} has no database of etcd, so this member begins without data`;
   createLogger("server").warn(`etcd's log in ${logDirectory} is not read: ${why}`);
 }
 
-function initialUrls(flags: Flags): readonly NamedUrl[] {
+function initialUrls(flags: EtcdFlags): readonly NamedUrl[] {
   const advertised = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   return flags["initial-cluster"] ?? Array.from(advertised, (url) => ({ ...url, name: flags.name }));
 }

@@ -5,8 +5,8 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
-import { tolerating } from "../legacy/tolerance.ts";
-import type { Flags, Settings } from "./flag-table.ts";
+import { withFlagFallback } from "../legacy/tolerance.ts";
+import type { EtcdFlags, Settings } from "./flag-table.ts";
 import { zod } from "../../base/shapes/lazy-shape.ts";
 
 /** The file descriptors of the standard log targets. Under systemd they are journal sockets, so /dev/stderr cannot be opened. */
@@ -23,14 +23,14 @@ const DEFAULT_MAX_MIB = 100;
 const DAY_MS = 86_400_000;
 
 /** Calls `use` with the flags, and retries with defaults if it rejects logging flags that release 0.1 ignored. */
-export function withUsableLogFlags<T>(settings: Settings, use: (flags: Flags) => T): Promise<T> {
-  return tolerating(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
-    tolerating({ ...settings, flags }, ["enable-log-rotation"], use),
+export function withUsableLogFlags<T>(settings: Settings, use: (flags: EtcdFlags) => T): Promise<T> {
+  return withFlagFallback(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
+    withFlagFallback({ ...settings, flags }, ["enable-log-rotation"], use),
   );
 }
 
 /** Opens the configured log targets. Throws UsageError or RaftKvError "io". */
-export function openLogOutputs(flags: Flags): LogOutputs {
+export function openLogOutputs(flags: EtcdFlags): LogOutputs {
   const [{ streams, files, rotation }, format] = [targetsOf(flags), flags["log-format"]];
   if (rotation === null) {
     const opened = files.map((file) => openLog(file, (path) => openSync(path, "a", 0o640)));
@@ -41,7 +41,7 @@ export function openLogOutputs(flags: Flags): LogOutputs {
 }
 
 /** Checks that the log targets are writable, without opening them. Throws like `openLogOutputs`. */
-export function checkLogOutputs(flags: Flags): void {
+export function checkLogOutputs(flags: EtcdFlags): void {
   const { files, rotation } = targetsOf(flags);
   const check = (path: string): void => {
     // Rotation creates missing directories, so only the nearest existing one must be writable.
@@ -58,7 +58,7 @@ interface Targets {
   readonly rotation: Rotation | null;
 }
 
-function targetsOf(flags: Flags): Targets {
+function targetsOf(flags: EtcdFlags): Targets {
   const given = flags["log-outputs"];
   const targets = given.join() === "default" ? (flags["log-output"] ?? given) : given;
   const streams = [...new Set(targets.flatMap((target) => STREAMS.get(target) ?? []))];

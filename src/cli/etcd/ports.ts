@@ -12,13 +12,19 @@ import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
 import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
 import type { ServerTls } from "../../net/grpc/tls/tls-port.ts";
-import { isForSource } from "../../net/grpc/tls/tls-source.ts";
+import { matchesSourceAddress } from "../../net/grpc/tls/tls-source.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import { serverTls, clientTls, acceptsOnlyCertificates } from "../../net/tls.ts";
 import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
-import { hasCa, protocolOf, restrictions, tlsOptions, type Side } from "./tls-flags.ts";
-import type { Flags } from "./flag-table.ts";
+import {
+  hasCa,
+  protocolOf,
+  certificateRestrictionFlags,
+  tlsOptions,
+  type TlsFlagPrefix,
+} from "./tls-flags.ts";
+import type { EtcdFlags } from "./flag-table.ts";
 import { validNames } from "../../net/grpc/tls/tls-admission.ts";
 
 const log = createLogger("server", "tls");
@@ -32,16 +38,16 @@ interface PeerTls {
 }
 
 /** Returns where the other members connect, and how this one calls them. Rejects with UsageError and RaftKvError. */
-export async function peerPort(flags: Flags, directory: string): Promise<PeerOptions> {
+export async function peerPort(flags: EtcdFlags, directory: string): Promise<PeerOptions> {
   const urls = flags["listen-peer-urls"];
-  checkReach(flags, "peer-", urls);
+  checkExposure(flags, "peer-", urls);
   if (hasCa(flags, "") && !(urls.every(({ isTls }) => isTls) && hasCa(flags, "peer-"))) {
     log.warn("the peer port serves the keys without a certificate: use https with --peer-trusted-ca-file");
   }
   // The advertised port is the main one, because peers call it while this member is still getting its files.
   const [advertised = urls[0]] = flags["initial-advertise-peer-urls"] ?? [];
-  const { port, isTls } = urls.find((url) => isAlike(url, advertised)) ?? urls[0];
-  const isMain = (url: ServerUrl): boolean => isAlike(url, { port, isTls });
+  const { port, isTls } = urls.find((url) => hasSamePortAndScheme(url, advertised)) ?? urls[0];
+  const isMain = (url: ServerUrl): boolean => hasSamePortAndScheme(url, { port, isTls });
   const initial = flags["initial-cluster"] ?? [];
   // A member that listens on http still needs its certificate to call peers that have moved to https.
   const hasCertificate =
@@ -80,7 +86,7 @@ export async function peerPort(flags: Flags, directory: string): Promise<PeerOpt
 }
 
 /** Builds the TLS settings for incoming and outgoing peer connections. `hosts` returns the members' hosts. */
-async function peerTls(flags: Flags, directory: string, hosts: PeerUrls["hosts"]): Promise<PeerTls> {
+async function peerTls(flags: EtcdFlags, directory: string, hosts: PeerUrls["hosts"]): Promise<PeerTls> {
   const verifies = hasCa(flags, "peer-");
   if (!verifies && flags["peer-cert-file"] !== null) {
     throw new UsageError("--peer-cert-file needs --peer-trusted-ca-file");
@@ -119,13 +125,13 @@ async function sourceRefusal(
   address: string,
   hosts: ReturnType<PeerUrls["hosts"]>,
 ): Promise<string | null> {
-  if (await isForSource(certificate, address, hosts, OS_NAMES)) return null;
+  if (await matchesSourceAddress(certificate, address, hosts, OS_NAMES)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
   return `the certificate is not for ${address}, where the connection comes from: ${validNames(certificate)}; ${how}`;
 }
 
 /** Returns the ports for clients and for monitoring. Rejects with UsageError and RaftKvError. */
-export async function clientPorts(flags: Flags, directory: string): Promise<readonly ClientPort[]> {
+export async function clientPorts(flags: EtcdFlags, directory: string): Promise<readonly ClientPort[]> {
   const clients = flags["listen-client-urls"];
   const [http, metrics] = [flags["listen-client-http-urls"] ?? [], flags["listen-metrics-urls"] ?? []];
   checkClientUrls(flags);
@@ -135,7 +141,7 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
   if (tls === null) protocolOf(flags);
   const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
     // One address can have both http and https.
-    Array.from(Map.groupBy(urls, placeOf).values(), (same) => ({
+    Array.from(Map.groupBy(urls, withoutScheme).values(), (same) => ({
       hosts: hostsOf(same.slice(0, 1), all),
       port: same[0]?.port ?? 0,
       tls: tls !== null && same.some(hasTls) ? { ...tls, allowsPlain: !same.every(hasTls) } : null,
@@ -150,34 +156,36 @@ export async function clientPorts(flags: Flags, directory: string): Promise<read
 }
 
 /** Resolves to whether only members with a certificate are admitted. Rejects as `peerPort`, but creates no certificate. */
-export async function checkPeerPort(flags: Flags, directory: string): Promise<boolean> {
+export async function checkPeerPort(flags: EtcdFlags, directory: string): Promise<boolean> {
   if (!createsCertificate(flags, "peer-"))
     return acceptsOnlyCertificates((await peerPort(flags, directory)).listening);
-  checkReach(flags, "peer-", flags["listen-peer-urls"]);
+  checkExposure(flags, "peer-", flags["listen-peer-urls"]);
   return false;
 }
 
 /** Validates the client port flags like `clientPorts`, without creating a certificate. */
-export async function checkClientPorts(flags: Flags, directory: string): Promise<void> {
+export async function checkClientPorts(flags: EtcdFlags, directory: string): Promise<void> {
   if (!createsCertificate(flags, "")) return void (await clientPorts(flags, directory));
   checkClientUrls(flags);
   protocolOf(flags);
 }
 
-function createsCertificate(flags: Flags, side: Side): boolean {
+function createsCertificate(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
   return flags[`${side}auto-tls`] && flags[`${side}cert-file`] === null;
 }
 
-function checkClientUrls(flags: Flags): void {
+function checkClientUrls(flags: EtcdFlags): void {
   const [clients, http] = [flags["listen-client-urls"], flags["listen-client-http-urls"] ?? []];
-  checkReach(flags, "", [...clients, ...http]);
-  const shared = http.find((url) => clients.some((other) => placeOf(other) === placeOf(url)));
+  checkExposure(flags, "", [...clients, ...http]);
+  const shared = http.find((url) => clients.some((other) => withoutScheme(other) === withoutScheme(url)));
   if (shared !== undefined) {
-    throw new UsageError(`--listen-client-urls and --listen-client-http-urls both have ${placeOf(shared)}`);
+    throw new UsageError(
+      `--listen-client-urls and --listen-client-http-urls both have ${withoutScheme(shared)}`,
+    );
   }
 }
 
-async function clientPortTls(flags: Flags, directory: string): Promise<ServerTls> {
+async function clientPortTls(flags: EtcdFlags, directory: string): Promise<ServerTls> {
   const options = await tlsOptions(flags, "", directory);
   const tls = serverTls(options, hasCa(flags, ""));
   const { cert } = options.files;
@@ -197,12 +205,12 @@ function hasTls(url: ServerUrl): boolean {
   return url.isTls;
 }
 
-function isAlike(a: ServerUrl, b: Pick<ServerUrl, "port" | "isTls">): boolean {
+function hasSamePortAndScheme(a: ServerUrl, b: Pick<ServerUrl, "port" | "isTls">): boolean {
   return a.port === b.port && a.isTls === b.isTls;
 }
 
 /** Returns a URL without its scheme. */
-function placeOf(url: ServerUrl): string {
+function withoutScheme(url: ServerUrl): string {
   return formatUrl(url).replace(/^\w+:\/\//, "");
 }
 
@@ -218,7 +226,7 @@ function hostsOf(urls: readonly ServerUrl[], all: readonly ServerUrl[]): readonl
 }
 
 /** Throws RaftKvError "failedPrecondition" if other machines can connect without a certificate, unless that is allowed. */
-function checkReach(flags: Flags, side: Side, urls: readonly ServerUrl[]): void {
+function checkExposure(flags: EtcdFlags, side: TlsFlagPrefix, urls: readonly ServerUrl[]): void {
   const open = urls.filter(({ host, isTls }) => !isLoopback(host) && !(isTls && hasCa(flags, side)));
   for (const url of open.map(formatUrl)) {
     const what = `other machines can connect to ${url} without a certificate`;
@@ -226,7 +234,10 @@ function checkReach(flags: Flags, side: Side, urls: readonly ServerUrl[]): void 
     if (!flags.insecure) throw new RaftKvError("failedPrecondition", `${what}: ${how}`);
     log.warn(`insecure: ${what}`);
   }
-  const [given, plain] = [restrictions(flags, side), urls.filter((url) => !url.isTls).map(formatUrl)];
+  const [given, plain] = [
+    certificateRestrictionFlags(flags, side),
+    urls.filter((url) => !url.isTls).map(formatUrl),
+  ];
   if (given.length > 0 && plain.length > 0) {
     log.warn("URLs without TLS ask for no certificate", { urls: plain, despite: given });
   }

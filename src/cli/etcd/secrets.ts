@@ -10,14 +10,17 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { OS_SYSTEM, type System } from "../../server/system.ts";
 import { warnOfUnused } from "../legacy/tolerance.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags } from "./flag-table.ts";
-import { dataDirectoryOf, type Environment } from "./flags.ts";
+import type { EtcdFlags } from "./flag-table.ts";
+import { dataDirectoryOf, type EnvVariables } from "./flags.ts";
 import { hasData } from "./initial-cluster.ts";
-import type { Place } from "./peers/own-place.ts";
+import type { DiscoveredIdentity } from "./peers/own-place.ts";
 import { hasCa } from "./tls-flags.ts";
 
 /** Resolves to root's initial password, or null. A bad one is a UsageError only without data, as only a new cluster uses it. */
-export async function rootPasswordOf(flags: Flags, environment: Environment): Promise<ByteString | null> {
+export async function rootPasswordOf(
+  flags: EtcdFlags,
+  environment: EnvVariables,
+): Promise<ByteString | null> {
   // Under Bitnami's entry script, leave root to the script, which fails if authentication is already enabled.
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
@@ -35,7 +38,7 @@ export async function rootPasswordOf(flags: Flags, environment: Environment): Pr
 }
 
 function rootPasswordIn(path: string): string | undefined {
-  const lines = passwordLines(contentOf(path, "--root-password-file"));
+  const lines = passwordLines(readSecretFlagFile(path, "--root-password-file"));
   if (lines.length > 1)
     createLogger("server").warn(
       "the file has several lines: a new cluster takes only the first as root's password",
@@ -48,12 +51,15 @@ function rootPasswordIn(path: string): string | undefined {
  * Returns a System that authenticates with the configured cluster secret; null without one. Throws UsageError if the
  * secret is too short, or required but missing.
  */
-export function systemWithSecret({ flags, found }: Place, environment: Environment): System | null {
+export function systemWithSecret(
+  { flags, found }: DiscoveredIdentity,
+  environment: EnvVariables,
+): System | null {
   const path = flags["secret-file"];
   const text =
     path === null
       ? environment["ETCD_CLUSTER_SECRET"]?.trim()
-      : clusterSecretIn(contentOf(path, "--secret-file"));
+      : clusterSecretIn(readSecretFlagFile(path, "--secret-file"));
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   const how = `"openssl rand -hex 32" creates one`;
   if (!text) {
@@ -74,7 +80,7 @@ export function systemWithSecret({ flags, found }: Place, environment: Environme
 }
 
 /** Throws UsageError, which names `source`, if the file is unreadable or has no text. */
-export function contentOf(path: string, source: string): Buffer {
+export function readSecretFlagFile(path: string, source: string): Buffer {
   let bytes;
   try {
     bytes = readFileSync(path);

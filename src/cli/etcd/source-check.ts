@@ -9,17 +9,17 @@ import { replaceFile } from "../../engine/storage/fs/durable-files.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 
-const MARK = "verify-peer-addresses";
+const MARKER_FILE = "verify-peer-addresses";
 
 /** Returns the default for a member that is about to start. Rejects with RaftKvError if its files cannot be read. */
 export async function checksSourcesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
-  return fs.exists(join(directory, MARK)) || needsConversion(fs, directory);
+  return fs.exists(join(directory, MARKER_FILE)) || needsConversion(fs, directory);
 }
 
 /** Keeps the default on for later starts. Call it after the start: a conversion can be refused. */
 export async function keepCheckingSources(directory: string): Promise<void> {
-  const [fs, path] = [new OsFileSystem(), join(directory, MARK)];
+  const [fs, path] = [new OsFileSystem(), join(directory, MARKER_FILE)];
   if (fs.exists(path)) return;
   await replaceFile(fs, path, new Uint8Array()).catch((error: unknown) =>
     createLogger("server", "tls").warn("after a restart, the addresses of members will not be verified", {

@@ -9,10 +9,10 @@ import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls/tls-credentials.t
 import type { TlsOptions } from "../../net/tls.ts";
 import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags } from "./flag-table.ts";
+import type { EtcdFlags } from "./flag-table.ts";
 
 /** The prefix of the flags for clients, and for members. */
-export type Side = "" | "peer-";
+export type TlsFlagPrefix = "" | "peer-";
 
 interface SideTls extends TlsOptions {
   readonly files: TlsFiles & { readonly cert: string };
@@ -49,13 +49,13 @@ const TLS_13_SUITES: ReadonlySet<string> = new Set([
 
 const log = createLogger("server", "tls");
 
-export function hasCa(flags: Flags, side: Side): boolean {
+export function hasCa(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
   return flags[`${side}trusted-ca-file`] !== null;
 }
 
 /** Returns the options for the ports of one side. Rejects with UsageError and RaftKvError. */
-export async function tlsOptions(flags: Flags, side: Side, directory: string): Promise<SideTls> {
-  const [restriction] = restrictions(flags, side);
+export async function tlsOptions(flags: EtcdFlags, side: TlsFlagPrefix, directory: string): Promise<SideTls> {
+  const [restriction] = certificateRestrictionFlags(flags, side);
   if (restriction !== undefined && !hasCa(flags, side)) {
     throw new UsageError(`${restriction} needs --${side}trusted-ca-file`);
   }
@@ -81,7 +81,7 @@ export async function tlsOptions(flags: Flags, side: Side, directory: string): P
 }
 
 /** Returns the flags that are given and that refuse some certificates. */
-export function restrictions(flags: Flags, side: Side): readonly string[] {
+export function certificateRestrictionFlags(flags: EtcdFlags, side: TlsFlagPrefix): readonly string[] {
   const names =
     side === ""
       ? ([
@@ -99,7 +99,7 @@ export function restrictions(flags: Flags, side: Side): readonly string[] {
   return names.filter((name) => flags[name]).map((name) => `--${name}`);
 }
 
-function allowedNames(flags: Flags, side: Side): AllowedNames | undefined {
+function allowedNames(flags: EtcdFlags, side: TlsFlagPrefix): AllowedNames | undefined {
   const prefix = `${side || "client-"}cert-allowed` as const;
   const [commonNames, hosts] = [flags[`${prefix}-cn`], flags[`${prefix}-hostname`]];
   if (commonNames !== null && hosts !== null) {
@@ -109,7 +109,7 @@ function allowedNames(flags: Flags, side: Side): AllowedNames | undefined {
 }
 
 /** Returns the versions and ciphers of all ports. Throws UsageError. */
-export function protocolOf(flags: Flags): TlsProtocol {
+export function protocolOf(flags: EtcdFlags): TlsProtocol {
   const minVersion = flags["tls-min-version"] === "TLS1.3" ? "TLSv1.3" : "TLSv1.2";
   const maxVersion = flags["tls-max-version"] === "TLS1.2" ? "TLSv1.2" : "TLSv1.3";
   // In TLS 1.2 a client must list the curve of the server's certificate. The default lacks P-521.

@@ -1,6 +1,6 @@
 /** Reads a file as Go's library for YAML does, which accepts more than the standard. */
 import { readFileSync } from "node:fs";
-import { decodeText } from "../../base/text-encoding.ts";
+import { decodeTextFile } from "../../base/text-encoding.ts";
 
 /** Directives, comments and empty lines, and the "---" that may follow them. */
 const PREAMBLE = /^(?:(?:%.*|[ \t]*(?:#.*)?)\n)*(?:---(?=\s|$))?/;
@@ -16,7 +16,7 @@ const MAX_SEARCHED_LINES = 2000;
 
 /** Returns the first document. Throws if the file cannot be read or is not YAML. */
 export function readYamlFile(path: string): unknown {
-  const text = firstDocument(decodeText(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
+  const text = firstDocument(decodeTextFile(readFileSync(path)).replaceAll(/\r\n?/g, "\n"));
   try {
     return parse(text);
   } catch (cause) {

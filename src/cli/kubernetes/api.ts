@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { formatAddress } from "../../base/config/peers.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
-import { VERSION } from "../commands/version.ts";
+import { RAFTKV_VERSION } from "../commands/version.ts";
 import { jittered } from "./pacing.ts";
 
 const ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -14,7 +14,7 @@ const MAX_REASON_LENGTH = 400;
 /** As in client-go, a watch lasts five to ten minutes. */
 const WATCH_MS = 600_000;
 const MAX_RETRY_AFTER_MS = 60_000;
-const USER_AGENT = `raftkv/${VERSION} (${process.platform}/${process.arch})`;
+const USER_AGENT = `raftkv/${RAFTKV_VERSION} (${process.platform}/${process.arch})`;
 
 const NOT_FOUND = 404;
 const CONFLICT = 409;
@@ -28,15 +28,15 @@ const GROUPS = {
 } as const;
 
 export type Resource = keyof typeof GROUPS;
-export type Texts = Readonly<Record<string, string>>;
+export type StringMap = Readonly<Record<string, string>>;
 
 /** The fields of a Kubernetes object that RaftKV uses. */
 export interface ApiObject {
   readonly metadata: {
     readonly name: string;
     readonly resourceVersion?: string;
-    readonly annotations?: Texts;
-    readonly labels?: Texts;
+    readonly annotations?: StringMap;
+    readonly labels?: StringMap;
     readonly deletionTimestamp?: string;
   };
   readonly spec?: { readonly replicas?: number };
@@ -47,7 +47,7 @@ export interface ApiObject {
     readonly updateRevision?: string;
   };
   readonly type?: string;
-  readonly data?: Texts;
+  readonly data?: StringMap;
 }
 
 export interface ApiAccess {

@@ -6,7 +6,7 @@ export function jittered(ms: number): number {
 }
 
 /** Spaces the attempts of a call that keeps failing. */
-export class Pacing {
+export class RetryPacer {
   readonly #backoff: Backoff;
   #failures = 0;
   #nextAtMs = 0;

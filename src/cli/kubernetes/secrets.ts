@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { createCa, createCertificate, type Certificate } from "../shared/certificates.ts";
-import type { KubernetesApi, Texts } from "./api.ts";
+import type { KubernetesApi, StringMap } from "./api.ts";
 
 /** The certificates last ten years, because nothing renews them. */
 const DAYS = 3650;
@@ -53,17 +53,17 @@ async function caIn(api: KubernetesApi, secret: string, mayCreate: boolean): Pro
   );
 }
 
-async function read(api: KubernetesApi, name: string): Promise<Texts | null> {
+async function read(api: KubernetesApi, name: string): Promise<StringMap | null> {
   const secret = await api.get("secrets", name);
   return secret && recoded(secret.data ?? {}, "base64", "utf8");
 }
 
-async function create(api: KubernetesApi, name: string, files: Texts): Promise<void> {
+async function create(api: KubernetesApi, name: string, files: StringMap): Promise<void> {
   const type = "tls.crt" in files ? "kubernetes.io/tls" : "Opaque";
   await api.create("secrets", { metadata: { name }, type, data: recoded(files, "utf8", "base64") });
 }
 
-function recoded(texts: Texts, from: BufferEncoding, to: BufferEncoding): Texts {
+function recoded(texts: StringMap, from: BufferEncoding, to: BufferEncoding): StringMap {
   return Object.fromEntries(
     Object.entries(texts).map(([key, text]) => [key, Buffer.from(text, from).toString(to)]),
   );

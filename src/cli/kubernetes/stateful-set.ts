@@ -3,7 +3,7 @@
  * NAME-cluster records the cluster id.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ClusterRecord, Platform, PlatformView } from "../../server/lifecycle/model/platform.ts";
+import type { PlatformClusterRecord, Platform, PlatformView } from "../../server/lifecycle/model/platform.ts";
 import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
 import { refuseCopiedPod } from "./copied-pod.ts";
 import { StuckRollout } from "./stuck-rollout.ts";
@@ -63,7 +63,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
   };
 }
 
-function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): ClusterRecord {
+function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): PlatformClusterRecord {
   const { clusterId, replaced, refused, grownAt } = data;
   if (!clusterId || !resourceVersion)
     throw new RaftKvError(

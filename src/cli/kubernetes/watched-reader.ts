@@ -7,7 +7,7 @@
 import type { Backoff } from "../../base/backoff.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { KubernetesApi, Resource } from "./api.ts";
-import { Pacing } from "./pacing.ts";
+import { RetryPacer } from "./pacing.ts";
 
 /** The backoff stays short, because the leader must notice a scale-down within the 20 s that departing members keep running. */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
@@ -18,7 +18,7 @@ const HEALTHY_WATCH_MS = 30_000;
 export class WatchedReader<T> {
   readonly #read: () => Promise<T>;
   readonly #watches: readonly ObjectWatch[];
-  readonly #pacing = new Pacing(READ_BACKOFF);
+  readonly #pacing = new RetryPacer(READ_BACKOFF);
   /** The most recently started read; null if an object may have changed since then. */
   #latest: { readonly value: Promise<T>; readonly atMs: number } | null = null;
   #failure: unknown = null;
@@ -65,7 +65,7 @@ export class WatchedReader<T> {
 class ObjectWatch {
   isOpen = false;
   readonly #watch: (signal: AbortSignal) => Promise<void>;
-  readonly #pacing = new Pacing(WATCH_BACKOFF);
+  readonly #pacing = new RetryPacer(WATCH_BACKOFF);
   #running: AbortController | null = null;
 
   constructor(api: KubernetesApi, resource: Resource, name: string, onChange: () => void) {

@@ -28,7 +28,7 @@ import {
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
-import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 
 const STATE_DIRECTORY_NAME =
   /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;
@@ -107,7 +107,7 @@ function oldState(state: ServerState): object {
 }
 
 async function logFileFields(fs: FileSystem, path: string, owner: LogOwner): Promise<object> {
-  const bytes = await readNamed(fs, path);
+  const bytes = await readRequiredFile(fs, path);
   const { header, entries, tornBytes, isSealed } = isFormat1LogFile(basename(path))
     ? readFormat1LogFile(path, bytes)
     : { ...readLogFile(path, bytes, owner), isSealed: false };

@@ -1,6 +1,6 @@
 /** Fields that --json had in release 0.0, and that follow from today's fields. */
 import type { ClusterStatus } from "../../net/wire/wire.ts";
-import type { CommandResult, Done } from "../shared/result.ts";
+import type { CliResult, FinishedResult } from "../shared/result.ts";
 import { oldInspectFields } from "./inspect-fields.ts";
 import { oldSimulateFields } from "./swarm.ts";
 
@@ -36,10 +36,10 @@ const OLD_FIELDS: Readonly<Record<string, (json: never) => object | Promise<obje
 };
 
 /** Returns the result of the command `name`, with the old fields beside the new ones. */
-export async function withOldFields(name: string, result: CommandResult): Promise<CommandResult> {
+export async function withOldFields(name: string, result: CliResult): Promise<CliResult> {
   const fieldsOf = OLD_FIELDS[name];
   if (fieldsOf === undefined || result.kind === "service") return result;
-  const extend = async (done: Done): Promise<Done> => {
+  const extend = async (done: FinishedResult): Promise<FinishedResult> => {
     const { json } = done.output;
     const extended = json && { ...json, ...(await fieldsOf(json as never)) };
     return { ...done, output: { ...done.output, json: extended } };

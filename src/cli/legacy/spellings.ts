@@ -21,7 +21,7 @@ export const OLD_BENCH_OPTIONS = {
 const READS = { put: "0", get: "1", mixed: "0.5" } as const;
 
 /** Returns the arguments with today's spellings in place of old ones. Throws UsageError. */
-export function currentSpelling(args: readonly string[]): readonly string[] {
+export function rewriteLegacyArgs(args: readonly string[]): readonly string[] {
   const end = args.includes("--") ? args.indexOf("--") : args.length;
   const head = args.slice(0, end);
   const tail = args.slice(end);
@@ -32,45 +32,45 @@ export function currentSpelling(args: readonly string[]): readonly string[] {
   if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";
-  if (name === "bench") respellBench(head);
-  if (name.startsWith("-")) respellServer(head);
+  if (name === "bench") rewriteBenchArgs(head);
+  if (name.startsWith("-")) rewriteServerArgs(head);
   if (name === "snapshot restore") {
-    const directory = take(head, "--dir");
+    const directory = removeOption(head, "--dir");
     if (directory !== null) tail.push(...(tail.length === 0 ? ["--"] : []), directory);
   }
   if (name === "simulate") {
-    const swarm = take(head, "--swarm");
+    const swarm = removeOption(head, "--swarm");
     if (swarm !== null) head.push("--settings", settingsOfSwarm(swarm));
   }
   const replacesFiles = name === "export" || name === "snapshot save";
   return [...head.filter((arg) => !(replacesFiles && arg === "--force")), ...tail];
 }
 
-function respellBench(args: string[]): void {
+function rewriteBenchArgs(args: string[]): void {
   const workload = option("", oneOf(["put", "get", "mixed"]), "").read(
-    take(args, "--workload"),
+    removeOption(args, "--workload"),
     "--workload",
   );
   if (workload === null) return;
-  const reads = take(args, "--reads");
+  const reads = removeOption(args, "--reads");
   if (reads !== null && workload !== "mixed") throw new UsageError("--reads is for --workload mixed only");
   args.push("--reads", reads?.replace(/\.0+$/, "") ?? READS[workload]);
 }
 
-function respellServer(args: string[]): void {
+function rewriteServerArgs(args: string[]): void {
   for (const name of ["--bootstrap", "--rejoin"]) {
-    if (!/^\d+$/.test(take([...args], name) ?? "")) continue;
-    const count = option("", integer(1, MAX_MEMBERS), "", "").read(take(args, name), name);
-    const peers = take(args, "--peers") ?? [...Array(count).keys()].join(",");
+    if (!/^\d+$/.test(removeOption([...args], name) ?? "")) continue;
+    const count = option("", integer(1, MAX_MEMBERS), "", "").read(removeOption(args, name), name);
+    const peers = removeOption(args, "--peers") ?? [...Array(count).keys()].join(",");
     const { length } = peers.split(",");
     if (length !== count) throw new UsageError(`${name} ${count} does not fit --peers, which has ${length}`);
-    const clusterId = name === "--bootstrap" ? take(args, "--cluster-id") : null;
+    const clusterId = name === "--bootstrap" ? removeOption(args, "--cluster-id") : null;
     args.push(name, "--peers", peers, ...(clusterId === null ? [] : [`--new-cluster-id=${clusterId}`]));
   }
 }
 
 /** Removes an option with its value from `args`. Returns the value; null if the option is absent or has none. */
-function take(args: string[], name: string): string | null {
+function removeOption(args: string[], name: string): string | null {
   const at = args.findIndex((arg) => arg === name || arg.startsWith(`${name}=`));
   if (at === -1) return null;
   if (args[at] !== name)

@@ -6,7 +6,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { HONOURED, type Flags, type Settings } from "../etcd/flag-table.ts";
+import { SUPPORTED_FLAGS, type EtcdFlags, type Settings } from "../etcd/flag-table.ts";
 
 /** The options that release 0.1 ignored. The patterns also match flags that etcd does not have. */
 const IGNORED_OPTIONS =
@@ -40,18 +40,21 @@ export function isUnsetVariable(name: string, text: string): boolean {
 }
 
 /** Calls `use` with the flags. If that fails, retries with defaults for the tolerated flags among `names`, and warns. */
-export async function tolerating<T>(
+export async function withFlagFallback<T>(
   { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
-  names: readonly (keyof Flags)[],
-  use: (flags: Flags) => T | Promise<T>,
+  names: readonly (keyof EtcdFlags)[],
+  use: (flags: EtcdFlags) => T | Promise<T>,
 ): Promise<T> {
   try {
     return await use(flags);
   } catch (error) {
     const dropped = names.filter((name) => tolerated.has(name));
     if (dropped.length === 0 || !(error instanceof UsageError || error instanceof RaftKvError)) throw error;
-    const parameters: Parameters = HONOURED;
-    const defaults = dropped.map((name) => [name, parameters[name]?.read(HONOURED[name].default, name)]);
+    const parameters: Parameters = SUPPORTED_FLAGS;
+    const defaults = dropped.map((name) => [
+      name,
+      parameters[name]?.read(SUPPORTED_FLAGS[name].default, name),
+    ]);
     const result = await use({ ...flags, ...Object.fromEntries(defaults) });
     warnOfUnused(dropped, error.message);
     return result;

@@ -7,11 +7,11 @@ import { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { readPem } from "../../net/grpc/tls/tls-pem.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
-import { isForServers, Authenticator } from "../../auth/identity.ts";
+import { isPeerCertificate, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { clientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./connection/chosen-address.ts";
-import { destinationOf, type Destination } from "./connection/destination.ts";
+import { connectionTargetOf, type ConnectionTarget } from "./connection/destination.ts";
 import type { TlsFiles } from "../../net/grpc/tls/tls-credentials.ts";
 import {
   command,
@@ -24,7 +24,7 @@ import {
   type ValuesOf,
 } from "./command.ts";
 import { ALLOW_WEAK } from "./options.ts";
-import { withLogin, type GivenUser } from "./password.ts";
+import { withLogin, type LoginOptions } from "./password.ts";
 import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
 
 /** The default of --secret: where servers of this directory keep it. */
@@ -81,10 +81,10 @@ export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolea
   ]),
 );
 
-export type ConnectionOptions = ReturnType<typeof connectionOptions>;
+export type ConnectionFlags = ReturnType<typeof connectionOptions>;
 
 /** The resolved connection that a command receives, with one chosen `address`. */
-type ChosenOptions = Omit<ConnectionOptions, "address" | "key"> & {
+type ChosenOptions = Omit<ConnectionFlags, "address" | "key"> & {
   readonly tlsFiles: Parameter<TlsFiles | null>;
   readonly address: Parameter<string>;
   /** All given addresses, beginning with `address`. */
@@ -117,13 +117,13 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
   withoutLogin,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
-  return command<Arguments, Options, ConnectionOptions>({
+  return command<Arguments, Options, ConnectionFlags>({
     ...definition,
     sharedOptions: connectionOptions(timeoutSeconds),
     async run(values) {
-      const destination = await destinationOf(values, usesVariables?.(values));
+      const destination = await connectionTargetOf(values, usesVariables?.(values));
       const { tlsFiles } = destination;
-      const connection = await prepare(values, destination, withoutLogin);
+      const connection = await connectAndLogIn(values, destination, withoutLogin);
       const { address, addresses, dialer } = connection;
       using etcd = new EtcdClient(addresses, values.timeout, dialer);
       using frontend = new FrontendClient(address, values.timeout, dialer);
@@ -133,9 +133,9 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
 }
 
 /** Chooses a responding address, and logs in if a user is given. Rejects with RaftKvError. */
-async function prepare(
-  connection: ValuesOf<ConnectionOptions>,
-  { addresses: given, tlsFiles, user }: Destination,
+async function connectAndLogIn(
+  connection: ValuesOf<ConnectionFlags>,
+  { addresses: given, tlsFiles, user }: ConnectionTarget,
   withoutLogin: string | undefined,
 ): Promise<Pick<Connection, "address" | "addresses" | "dialer" | "login">> {
   const dialer = dialerOf(connection, tlsFiles);
@@ -154,7 +154,7 @@ async function prepare(
 
 /** Returns the command's dialer. It has a server's privileges given a server certificate or the cluster secret. */
 export function dialerOf(
-  { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionOptions>,
+  { secret, "allow-weak-certificates": allowsWeak }: ValuesOf<ConnectionFlags>,
   files: TlsFiles | null,
 ): Dialer {
   const dialer = new Dialer(
@@ -162,7 +162,7 @@ export function dialerOf(
   );
   const cert = files?.cert ?? null;
   const authenticator = new Authenticator({ dialer, secretPath: secret });
-  if (cert !== null && isForServers(new X509Certificate(readPem(cert)))) return authenticator.asServer;
+  if (cert !== null && isPeerCertificate(new X509Certificate(readPem(cert)))) return authenticator.asServer;
   // With a client certificate, the command acts as that user, unless --secret is given.
   if (cert !== null && secret === SECRET_PATH) return dialer;
   return dialer.with((address) =>
@@ -176,7 +176,7 @@ export function dialerOf(
  */
 async function logIn(
   { addresses, timeout, dialer }: Pick<Connection, "addresses" | "timeout" | "dialer">,
-  user: GivenUser,
+  user: LoginOptions,
 ): Promise<Pick<Connection, "dialer" | "login">> {
   using client = new EtcdClient(addresses, timeout, dialer);
   const enabled = await client.isAuthEnabled();

@@ -4,7 +4,7 @@
  */
 import { parseArgs } from "citty";
 import type { ValueReader } from "../../base/config/value-reader.ts";
-import { UsageError, type CommandResult } from "./result.ts";
+import { UsageError, type CliResult } from "./result.ts";
 import { suggestion } from "./suggestion.ts";
 
 /** An option, or an argument that is recognised by its position. */
@@ -57,7 +57,7 @@ export interface CommandDefinition<
   /** Options that other commands have, too. --help lists them last. */
   readonly sharedOptions?: SharedOptions;
   /** Rejects with RaftKvError when the command fails, and with UsageError for options that contradict each other. */
-  run(values: Values<Arguments, Options, SharedOptions>): Promise<CommandResult>;
+  run(values: Values<Arguments, Options, SharedOptions>): Promise<CliResult>;
 }
 
 /** The texts of the options on the command line, without defaults. */
@@ -78,7 +78,7 @@ export interface CliCommand extends CommandHelp {
   readonly arguments: Parameters;
   readonly options: Parameters;
   /** Runs the command with the arguments that follow its name. Rejects with UsageError and RaftKvError. */
-  run(args: readonly string[]): Promise<CommandResult>;
+  run(args: readonly string[]): Promise<CliResult>;
 }
 
 export function command<

@@ -24,7 +24,7 @@ interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   readonly httpsOption: string | null;
 }
 
-interface Configured {
+interface ProcessConfig {
   readonly config: Config;
   /** The TLS settings of a frontend's port, or of a server's peer port. */
   readonly tls: ServerTls | null;
@@ -32,7 +32,7 @@ interface Configured {
 }
 
 /** Configures the log of a server or a frontend, and reads its settings and certificates. Rejects with RaftKvError. */
-export async function configure(role: Role, options: Options): Promise<Configured> {
+export async function configure(role: Role, options: Options): Promise<ProcessConfig> {
   const loaded = await loadConfig(options.config);
   const tls = withOptions(loaded.tls, options);
   checkHttps(options, (tls.servers ?? tls.clients) !== null);
@@ -90,7 +90,7 @@ function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | nul
  * Checks the hosts where a process will listen. If other machines can connect to one of them without TLS, throws RaftKvError
  * "failedPrecondition", or returns true if that is allowed.
  */
-export function checkReach(
+export function checkInsecureExposure(
   role: Role,
   { tls }: Config,
   hosts: readonly string[],

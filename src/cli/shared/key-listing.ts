@@ -3,7 +3,7 @@ import type { KeysQuery, HistorySource, StoredKey } from "../../backup/undo/hist
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
 import { keyToText, valueToText } from "./keys.ts";
-import type { CommandResult } from "./result.ts";
+import type { CliResult } from "./result.ts";
 import { TableLayout } from "./table.ts";
 import { printAll, printData, printText } from "./terminal.ts";
 
@@ -16,7 +16,7 @@ export async function printKeys(
   query: KeysQuery,
   json: boolean,
   fields: object,
-): Promise<CommandResult> {
+): Promise<CliResult> {
   if (json) await printAll(jsonLines(past, query, fields), printData);
   else await printAll(keyTable(past, query), printText);
   return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };

@@ -19,7 +19,7 @@ export function argumentBytes(text: string, isBase64: boolean): Buffer {
 }
 
 /** Returns the fields of a request that select one key, or all keys with a prefix. An empty prefix selects all keys. */
-export function rangeFields(
+export function keyOrPrefixFields(
   key: Buffer,
   isPrefix: boolean,
 ): { readonly key: Buffer; readonly range_end?: Buffer } {

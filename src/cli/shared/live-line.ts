@@ -6,7 +6,7 @@ export const ERASE_LINE = "\r\u001B[K";
 const MEBIBYTE = 1024 * 1024;
 
 /** A line on stderr that shows how far a command has got. It appears on terminals only. */
-export class LiveLine implements Disposable {
+export class ProgressLine implements Disposable {
   #shownAtMs = -Infinity;
 
   /** Replaces the text, at most five times a second. */
@@ -24,11 +24,11 @@ export class LiveLine implements Disposable {
 }
 
 /** Passes the chunks on and shows how many of `totalBytes` have arrived. */
-export async function* showingBytes(
+export async function* withByteProgress(
   chunks: AsyncIterable<Uint8Array>,
   totalBytes: number,
 ): AsyncGenerator<Uint8Array> {
-  using line = new LiveLine();
+  using line = new ProgressLine();
   const total = (totalBytes / MEBIBYTE).toFixed(1);
   let bytes = 0;
   for await (const chunk of chunks) {

@@ -7,16 +7,16 @@ import type { FrontendClient } from "../../cli-client/frontend-client.ts";
 import { printable } from "../../base/observability/printable.ts";
 
 /** A server id, a name, or the hexadecimal id of etcd's API. */
-export type GivenMember = MemberId | string;
+export type MemberSelector = MemberId | string;
 
-export const givenMember: ValueReader<GivenMember> = {
+export const memberSelector: ValueReader<MemberSelector> = {
   expected: `${serverId.expected}, a name, or an id of etcdctl`,
   // More than ten digits are read as a hexadecimal etcd id, not as a server id.
   read: (text) => (/^-?\d{0,10}$/.test(text) ? serverId.read(text) : text),
 };
 
 /** Resolves a name or etcd id to a server id. Rejects with RaftKvError "invalidArgument" unless exactly one member matches. */
-export async function serverOf(frontend: FrontendClient, given: GivenMember): Promise<MemberId> {
+export async function resolveServerId(frontend: FrontendClient, given: MemberSelector): Promise<MemberId> {
   if (typeof given === "number") return given;
   const { members } = await frontend.call("Status", {});
   const found = members.filter(({ name, etcdId }) => name === given || etcdId === given.toLowerCase());

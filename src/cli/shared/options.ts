@@ -2,7 +2,7 @@
 import { port, serverId } from "../../base/config/value-reader.ts";
 import { argument, flag, option } from "./command.ts";
 import { filePath } from "./values.ts";
-import { givenMember } from "./named-member.ts";
+import { memberSelector } from "./named-member.ts";
 
 /** The default address of a frontend. */
 export const DEFAULT_ADDRESS = "127.0.0.1:8001";
@@ -48,7 +48,7 @@ export const CLIENT_BASE_PORT = option(
 export const SERVER_ID = argument(serverId, "Id of the server: 0, 1, 2, …");
 
 export const MEMBER = argument(
-  givenMember,
+  memberSelector,
   'ID, NAME or ETCD ID of the server in "raftkv member list". A number is its ID',
 );
 

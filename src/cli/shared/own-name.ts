@@ -12,7 +12,7 @@ async function lookup(host: string): Promise<{ readonly address: string }> {
 }
 
 /** Resolves to a warning if the name of server `id` means localhost here, and that of another server does not. Else to null. */
-export async function hiddenNameWarning(
+export async function loopbackNameWarning(
   id: number,
   peers: readonly PeerAddress[],
   resolve: (host: string) => Promise<{ readonly address: string }> = lookup,

@@ -10,9 +10,9 @@ import { printableLines } from "../../base/observability/printable.ts";
 const CTRL_C = "\u0003";
 const CTRL_U = "\u0015";
 const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
-const ERASERS = new Set(["\u007F", "\b"]);
+const BACKSPACE_KEYS = new Set(["\u007F", "\b"]);
 
-export interface GivenUser {
+export interface LoginOptions {
   /** The user name. Without another source of a password, it may be NAME:PASSWORD. */
   readonly name: string;
   readonly passwordFile: string | null;
@@ -24,7 +24,7 @@ export interface GivenUser {
 
 /** Calls `logIn` with the accounts to try for --user and --password-file. Rejects with RaftKvError. */
 export async function withLogin<T>(
-  { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: GivenUser,
+  { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: LoginOptions,
   logIn: (accounts: readonly Account[]) => Promise<T>,
 ): Promise<T> {
   if (file !== null) return logIn(await accountsIn(file, user));
@@ -108,7 +108,7 @@ function readLine(terminal: number): string | null {
     for (const character of decoder.decode(buffer.subarray(0, length), { stream: true })) {
       if (character === CTRL_C) return null;
       if (LINE_ENDS.has(character)) return line;
-      if (ERASERS.has(character)) line = line.replace(/.$/u, "");
+      if (BACKSPACE_KEYS.has(character)) line = line.replace(/.$/u, "");
       else line = character === CTRL_U ? "" : line + character;
     }
   }

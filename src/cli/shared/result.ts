@@ -1,7 +1,7 @@
 /** The results that commands return. main.ts prints them, handles signals and exits. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 
-export type CommandResult = Done | Job | Service;
+export type CliResult = FinishedResult | Job | Service;
 
 /** What a command prints. With --json that is `json` alone. */
 export interface Output {
@@ -14,7 +14,7 @@ export interface Output {
 }
 
 /** The command has finished. */
-export interface Done {
+export interface FinishedResult {
   readonly kind: "done";
   /**
    * 0: it worked. 1: it failed, or what was asked for does not exist. 2: the command line was wrong. `raftkv lock` has
@@ -30,7 +30,7 @@ export interface Job {
   /** The process ends with the exit code of the result, also after a signal. */
   readonly ownsExitCode?: true;
   /** Runs the job. After `signal` aborts, it resolves soon with a partial result. Rejects with RaftKvError. */
-  run(signal: AbortSignal): Promise<Done>;
+  run(signal: AbortSignal): Promise<FinishedResult>;
 }
 
 /** A process that serves until a signal arrives. */
@@ -63,7 +63,7 @@ export class ClosedPipeError extends Error {
 }
 
 /** Returns the result of a command that worked. */
-export function done(stdout: string | Uint8Array, json: object): Done {
+export function done(stdout: string | Uint8Array, json: object): FinishedResult {
   return { kind: "done", exitCode: 0, output: { stdout, stderr: null, json } };
 }
 
@@ -71,11 +71,11 @@ export function done(stdout: string | Uint8Array, json: object): Done {
  * Returns the result of a command that threw `error`: one line for a wrong command line, an operating error and an error
  * of the operating system, and the stack for a bug.
  */
-export function failed(error: unknown): Done {
+export function failureResult(error: unknown): FinishedResult {
   if (error instanceof ClosedPipeError)
     return { kind: "done", exitCode: 1, output: { stdout: null, stderr: null, json: null } };
   const message = describeError(error);
-  const exit = (exitCode: 1 | 2, code: string, text = message): Done => {
+  const exit = (exitCode: 1 | 2, code: string, text = message): FinishedResult => {
     const output = { stdout: null, stderr: `raftkv: ${text}`, json: { error: { code, message } } };
     return { kind: "done", exitCode, output };
   };

@@ -71,7 +71,7 @@ export async function printAll(
   for await (const chunk of inChunks(parts)) if (!(await printChunk(chunk))) return;
 }
 
-/** Prints a line for people on stderr, also with --json. It replaces a LiveLine. */
+/** Prints a line for people on stderr, also with --json. It replaces a ProgressLine. */
 export async function printRemark(line: string): Promise<void> {
   await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }

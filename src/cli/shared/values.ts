@@ -121,29 +121,35 @@ export const clientName: ValueReader<string> = {
 };
 
 /** Returns a reader that also accepts each "host:port" as a URL with http or https. */
-function orUrls<T>(expected: string, parse: (text: string) => T | null): AddressReader<T> {
+function addressReader<T>(expected: string, parse: (text: string) => T | null): AddressReader<T> {
   const url = /(?<=^|[,=])\s*https?:\/\/([^,/]+)\/?(?=,|$)/gi;
   return { expected, isAddress: true, read: (text) => parse(text.replaceAll(url, "$1")) };
 }
 
 /** An address to connect to: "host:port". */
-export const reachableAddress = orUrls(ADDRESS_EXPECTED, parseAddress);
+export const reachableAddress = addressReader(ADDRESS_EXPECTED, parseAddress);
 
-export const reachableAddresses = orUrls(`${ADDRESS_EXPECTED}, or a URL, or a list of these`, parseAddresses);
+export const reachableAddresses = addressReader(
+  `${ADDRESS_EXPECTED}, or a URL, or a list of these`,
+  parseAddresses,
+);
 
-export const listenAddress = orUrls("host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001", parseHostAndPort);
+export const listenAddress = addressReader(
+  "host:port, such as 10.0.0.1:9001 or 0.0.0.0:9001",
+  parseHostAndPort,
+);
 
-export const addressList = orUrls(
+export const addressList = addressReader(
   "addresses of servers, such as 10.0.0.1:9001,10.0.0.2:9001",
   parseAddresses,
 );
 
-export const peerList = orUrls(PEERS_EXPECTED, parsePeers);
+export const peerList = addressReader(PEERS_EXPECTED, parsePeers);
 
-export const members = orUrls(`${PEERS_EXPECTED}, or ids alone, such as 0,1,2`, parseMembers);
+export const members = addressReader(`${PEERS_EXPECTED}, or ids alone, such as 0,1,2`, parseMembers);
 
 /** Servers of a running cluster, with or without their ids. */
-export const serverList = orUrls<readonly Seed[]>(
+export const serverList = addressReader<readonly Seed[]>(
   `${addressList.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
   (text) => {
     if (text.includes("=")) return parsePeers(text);

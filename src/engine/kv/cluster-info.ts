@@ -90,10 +90,10 @@ export class ClusterInfo {
     this.members = members;
     this.alarms = alarms;
     this.isOutOfSpace = alarms.some(({ type }) => type === NO_SPACE);
-    this.isCorrupt = this.version >= 2 && alarms.some(putsAllDataInDoubt);
+    this.isCorrupt = this.version >= 2 && alarms.some(isClusterWideCorruption);
   }
 
-  after(change: InfoChange): ClusterInfo {
+  withChange(change: InfoChange): ClusterInfo {
     let { members, alarms, version, limits, archives, standby } = this;
     if (change.kind === "version") version = Math.max(version, change.version);
     else if (change.kind === "standby") standby = change.standby;
@@ -124,7 +124,7 @@ export class ClusterInfo {
 }
 
 /** Returns whether an alarm blocks writes cluster-wide. An automatic alarm for one member does not: only that member stops. */
-function putsAllDataInDoubt({ type, member, isAutomatic }: Alarm): boolean {
+function isClusterWideCorruption({ type, member, isAutomatic }: Alarm): boolean {
   return type === CORRUPT && (isAutomatic !== true || member === WHOLE_CLUSTER);
 }
 

@@ -43,7 +43,7 @@ export const INCARNATIONS_VERSION = 4;
 export const LINEAGE_VERSION = 4;
 
 /** The first version in which revision timestamps can go backwards after the clock is set back. */
-export const STEPS_BACK_VERSION = 4;
+export const BACKWARD_STAMPS_VERSION = 4;
 
 /** The first version with retry sessions for clients. These never evict the sessions of frontends and members. */
 export const CLIENT_SESSIONS_VERSION = 4;
@@ -60,7 +60,7 @@ export function reportedVersion(field: number | undefined): number {
 }
 
 /** Returns an error if `program` is too old for the cluster version, otherwise null. */
-export function tooOld(
+export function tooOldError(
   clusterVersion: number,
   supported: number = SUPPORTED_VERSION,
   program: string = "this raftkv",

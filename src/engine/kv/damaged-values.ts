@@ -6,7 +6,7 @@ import type { KeyVersion } from "./key-version.ts";
 import type { VersionId } from "./store/version-table.ts";
 
 /** Identifies a value in a way that is the same on every member. */
-export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" | "valueChecksum">;
+export type ValueIdentity = Pick<KeyVersion, "key" | "modRevision" | "valueLength" | "valueChecksum">;
 
 /**
  * The state of the search for an intact copy of a value:
@@ -16,7 +16,7 @@ export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" |
  * - "unreadable": no member has sent a copy, but a file that may have one cannot be read.
  * - "abandoned": no member is asked, because the store does not belong to a running member.
  */
-export type Search = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
+export type CopySearchState = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
 
 /** Thrown when the operating system fails the read of a value. The bytes on disk may be intact. */
 export class UnreadableError extends RaftKvError {
@@ -26,17 +26,17 @@ export class UnreadableError extends RaftKvError {
 }
 
 /** The result of looking up a copy of a value. "unknown" means that some files that may hold it were not read. */
-export type Copy = Uint8Array | "none" | "unknown";
+export type CopyLookup = Uint8Array | "none" | "unknown";
 
 const SHOWN_KEY_BYTES = 200;
 
 /** The error thrown by a read of a damaged value. It also tracks the repair. */
 export class DamagedValue extends RaftKvError {
   readonly id: VersionId;
-  readonly value: ValueName;
-  search: Search;
+  readonly value: ValueIdentity;
+  search: CopySearchState;
   /** Whether a copy has arrived, or the version is freed. */
-  isGone = false;
+  isResolved = false;
   /**
    * Whether entries are applied without waiting for the value. That is safe once it is lost and no other member applies
    * the log.
@@ -45,7 +45,7 @@ export class DamagedValue extends RaftKvError {
   readonly #waiting = new Set<() => void>();
 
   /** `why` is the error message, which names the damaged file. */
-  constructor(id: VersionId, value: ValueName, why: string, search: Search) {
+  constructor(id: VersionId, value: ValueIdentity, why: string, search: CopySearchState) {
     super("corruption", why);
     this.id = id;
     this.value = value;
@@ -53,7 +53,7 @@ export class DamagedValue extends RaftKvError {
   }
 
   /** Whether a reader should wait for a copy. */
-  get mayArrive(): boolean {
+  get mayBeRepaired(): boolean {
     return this.search === "sought" || this.search === "overdue";
   }
 
@@ -63,7 +63,7 @@ export class DamagedValue extends RaftKvError {
   }
 
   get subject(): string {
-    return `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision}`;
+    return `the value of key ${formatKey(this.value.key)} at revision ${this.value.modRevision}`;
   }
 
   /** The error message for a client whose read fails. */
@@ -89,13 +89,13 @@ export class DamagedValue extends RaftKvError {
     return () => void this.#waiting.delete(action);
   }
 
-  changed(): void {
+  notifyWaiters(): void {
     for (const action of this.#waiting) action();
     this.#waiting.clear();
   }
 }
 
-function shown(key: ByteString): string {
+function formatKey(key: ByteString): string {
   return JSON.stringify(Buffer.from(key.slice(0, SHOWN_KEY_BYTES), "latin1").toString());
 }
 
@@ -113,7 +113,7 @@ export class DamagedValues {
     this.onFound?.();
   }
 
-  note(id: VersionId, value: ValueName, why: string): DamagedValue {
+  recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValue {
     if (this.onFound === null) return new DamagedValue(id, value, why, "abandoned");
     const damaged = new DamagedValue(id, value, why, "sought");
     this.missing.set(id, damaged);
@@ -123,7 +123,7 @@ export class DamagedValues {
 
   /** Stores a copy. Returns false if the value is no longer missing, or the length or checksum is wrong. */
   accept(damaged: DamagedValue, bytes: Uint8Array): boolean {
-    if (damaged.isGone || !isCopy(damaged.value, bytes)) return false;
+    if (damaged.isResolved || !isIntactCopy(damaged.value, bytes)) return false;
     this.forget(damaged.id);
     this.copies.set(damaged.id, Buffer.from(bytes));
     return true;
@@ -131,8 +131,8 @@ export class DamagedValues {
 
   forget(id: VersionId): void {
     const damaged = this.missing.get(id);
-    if (damaged !== undefined) damaged.isGone = true;
-    damaged?.changed();
+    if (damaged !== undefined) damaged.isResolved = true;
+    damaged?.notifyWaiters();
     this.missing.delete(id);
     this.copies.delete(id);
   }
@@ -141,18 +141,18 @@ export class DamagedValues {
     this.onFound = null;
     for (const damaged of this.missing.values()) {
       damaged.search = "abandoned";
-      damaged.changed();
+      damaged.notifyWaiters();
     }
   }
 }
 
-export function isCopy({ valueLength, valueChecksum }: ValueName, bytes: Uint8Array): boolean {
+export function isIntactCopy({ valueLength, valueChecksum }: ValueIdentity, bytes: Uint8Array): boolean {
   return bytes.length === valueLength && crc32(bytes) === valueChecksum;
 }
 
 /** Returns a caught error if it is a damaged value that may still be repaired. Rethrows any other error. */
-export function awaitable(error: unknown): DamagedValue {
-  if (error instanceof DamagedValue && error.mayArrive) return error;
+export function repairableOrThrow(error: unknown): DamagedValue {
+  if (error instanceof DamagedValue && error.mayBeRepaired) return error;
   throw error;
 }
 
@@ -160,12 +160,12 @@ export function awaitable(error: unknown): DamagedValue {
  * Returns the result of `read`. If `read` throws a DamagedValue that may still be repaired, yields that error and calls `read` again in
  * the next step. The caller should wait for the error's `onChange` before it resumes the generator.
  */
-export function* patiently<R>(read: () => R): Generator<DamagedValue, R, void> {
+export function* retryAfterRepair<R>(read: () => R): Generator<DamagedValue, R, void> {
   for (;;) {
     try {
       return read();
     } catch (error) {
-      yield awaitable(error);
+      yield repairableOrThrow(error);
     }
   }
 }

@@ -5,7 +5,7 @@ import { NO_LEASE, type LeaseId } from "./key-version.ts";
  * A lease deletes its keys when it is revoked. The state machine knows no time: the leader revokes a lease that its client
  * has not renewed.
  */
-export interface Lease {
+export interface LeaseRecord {
   readonly id: LeaseId;
   readonly ttlSeconds: number;
   /** The saved remaining TTL that a new leader starts from, 1 to `ttlSeconds`. Null means the full TTL. */
@@ -16,17 +16,17 @@ export interface Lease {
 }
 
 /** The remaining TTL of a lease, as a leader has saved it in the log. */
-export type SavedTtl = Pick<Lease, "id" | "grantIndex" | "remainingSeconds">;
+export type SavedTtl = Pick<LeaseRecord, "id" | "grantIndex" | "remainingSeconds">;
 
-interface StoredLease extends Lease {
+interface StoredLease extends LeaseRecord {
   remainingSeconds: number | null;
   grantIndex: number;
   readonly keys: Set<ByteString>;
 }
 
 export interface LeaseListener {
-  granted(lease: Lease): void;
-  removed(lease: Lease): void;
+  granted(lease: LeaseRecord): void;
+  removed(lease: LeaseRecord): void;
 }
 
 export class Leases {
@@ -42,12 +42,12 @@ export class Leases {
     return this.#leases.has(id);
   }
 
-  get(id: LeaseId): Lease | null {
+  get(id: LeaseId): LeaseRecord | null {
     return this.#leases.get(id) ?? null;
   }
 
   /** Returns all leases in the order in which they were granted. */
-  all(): IterableIterator<Lease> {
+  all(): IterableIterator<LeaseRecord> {
     return this.#leases.values();
   }
 

@@ -30,7 +30,7 @@ export function isClientSession(routerId: number): boolean {
  * One routed call evicts at most this many answered calls, which bounds its apply time. The rest are evicted when the
  * retry window is full.
  */
-export const MAX_RELEASED = 1024;
+export const MAX_EVICTIONS_PER_CALL = 1024;
 
 /** Longer responses are not cached for retries, to bound every server's memory. Lock and election responses fit. */
 export const MAX_ANSWER_BYTES = 1024;

@@ -3,7 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import type { Pace, Steps } from "./steps.ts";
 
 /** The maximum number of items between two checks of the step budget. 8 items count as one key. */
-const ITEMS_AT_ONCE = 256;
+const MAX_BATCH_ITEMS = 256;
 
 /** Sorts by merging, a part in each step. Equal items keep their order. */
 export function* sortedInSteps<T>(
@@ -12,7 +12,7 @@ export function* sortedInSteps<T>(
   pace: Pace,
 ): Steps<T[]> {
   const { length } = items;
-  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
+  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);
   let from = items.slice();
   let to = items.slice();
   let merged = 0;
@@ -37,10 +37,10 @@ export function* sortedInSteps<T>(
 }
 
 /** Up to this many steps' worth of keys use the native sort, which is three times as fast and takes a few milliseconds. */
-const STEPS_AT_ONCE = 10;
+const NATIVE_SORT_MAX_STEPS = 10;
 
 export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<ByteString[]> {
-  if (keys.length <= STEPS_AT_ONCE * pace.stepKeys) return keys.toSorted();
+  if (keys.length <= NATIVE_SORT_MAX_STEPS * pace.stepKeys) return keys.toSorted();
   return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), pace);
 }
 
@@ -60,7 +60,7 @@ export function* positionsByNumber(
   const digits = new Uint16Array(count);
   let [from, to] = [new Uint32Array(count), new Uint32Array(count)];
   let [lowest, highest] = [Infinity, -Infinity];
-  yield* inParts(count, pace, (start, end) => {
+  yield* forEachBatch(count, pace, (start, end) => {
     for (let at = start; at < end; at++) {
       const number = (numbers[at] = numberAt(at));
       if (number < lowest) lowest = number;
@@ -71,7 +71,7 @@ export function* positionsByNumber(
   const radix = 1 << Math.min(MAX_DIGIT_BITS, 32 - Math.clz32(count));
   for (let unit = 1; unit <= highest - lowest; unit *= radix) {
     const places = new Uint32Array(radix + 1);
-    yield* inParts(count, pace, (start, end) => {
+    yield* forEachBatch(count, pace, (start, end) => {
       for (let at = start; at < end; at++) {
         const units = Math.floor(((numbers[at] as number) - lowest) / unit);
         const digit = (digits[at] = units - radix * Math.floor(units / radix));
@@ -79,7 +79,7 @@ export function* positionsByNumber(
       }
     });
     for (let digit = 1; digit < radix; digit++) (places[digit] as number) += places[digit - 1] as number;
-    yield* inParts(count, pace, (start, end) => {
+    yield* forEachBatch(count, pace, (start, end) => {
       for (let at = start; at < end; at++) {
         const position = from[at] as number;
         to[(places[digits[position] as number] as number)++] = position;
@@ -98,7 +98,7 @@ export function* positionOfLowest(
 ): Steps<number> {
   let position = 0;
   let lowest = Infinity;
-  yield* inParts(count, pace, (start, end) => {
+  yield* forEachBatch(count, pace, (start, end) => {
     for (let at = start; at < end; at++) {
       const number = numberAt(at);
       if (number >= lowest) continue;
@@ -110,8 +110,12 @@ export function* positionOfLowest(
 }
 
 /** Calls `work` on batches of the positions 0 to `count` - 1, and yields when the step budget is spent. */
-export function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
-  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
+export function* forEachBatch(
+  count: number,
+  pace: Pace,
+  work: (start: number, end: number) => void,
+): Steps<void> {
+  const atOnce = Math.min(MAX_BATCH_ITEMS, 8 * pace.stepKeys);
   for (let start = 0; start < count; start += atOnce) {
     const end = Math.min(count, start + atOnce);
     work(start, end);

@@ -2,18 +2,24 @@ import { assert, AssertionError, defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
-import { change, compactionRefusal, type ChangeOutcome } from "./commands/change.ts";
+import { applyStoreCommand, compactionRefusal, type StoreCommandOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import {
   STAMPS_VERSION,
-  STEPS_BACK_VERSION,
+  BACKWARD_STAMPS_VERSION,
   LINEAGE_VERSION,
   CLIENT_SESSIONS_VERSION,
 } from "./cluster-version.ts";
 import type { Command, CommandRefusal, Write, RoutedCall } from "./commands/command.ts";
 import { authorOfCommand } from "./history/author.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
-import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./state/kv-state.ts";
+import {
+  freezeState,
+  freezeParts,
+  type FrozenState,
+  type KvState,
+  type StateParts,
+} from "./state/kv-state.ts";
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { encodeShortResult } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
@@ -21,21 +27,21 @@ import { StateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { DamagedValue } from "./damaged-values.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
-import type { GiveWay } from "./store/pins.ts";
+import type { PinEvictionHandler } from "./store/pins.ts";
 import { textOfValue } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
-import { LineageRecorder, type Lineage, type SummedEntry } from "./state/lineage.ts";
+import { LineageRecorder, type Lineage, type ChecksummedEntry } from "./state/lineage.ts";
 import { needsSpace, declarationOf } from "./commands/declarations.ts";
-import type { Answer, RememberedCall } from "./retries/remembered-calls.ts";
+import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.ts";
 import type { StandbyStep } from "./standby/standby-step.ts";
-import { takeStep } from "./standby/take-step.ts";
+import { applyStandbyStep } from "./standby/take-step.ts";
 
 /** The result of a command. For the client, the first two are success. */
-export type CommandResult =
+export type ApplyResult =
   /** The command took effect. `long` holds the result if the response is too large to cache for retries. */
-  | { readonly kind: "applied"; readonly answer: Answer; readonly long?: OperationResult }
+  | { readonly kind: "applied"; readonly answer: CachedResponse; readonly long?: OperationResult }
   /** The command repeats an earlier one, and changed nothing. `answer`: what the first one got; null: it is not known. */
   | { readonly kind: "repeated"; readonly answer: RememberedCall["answer"] }
   /** The command may have taken effect before; this is no longer known. Nothing changed. */
@@ -43,8 +49,8 @@ export type CommandResult =
   /** The command is not valid in the store's current state. Nothing changed. */
   | { readonly kind: "refused"; readonly why: CommandRefusal };
 
-const REPEATED: CommandResult = { kind: "repeated", answer: null };
-const EXPIRED: CommandResult = { kind: "expired" };
+const REPEATED: ApplyResult = { kind: "repeated", answer: null };
+const EXPIRED: ApplyResult = { kind: "expired" };
 
 /**
  * The replicated state machine (Raft §2): the keys and values, the users and roles, and the writes that are remembered to
@@ -65,8 +71,8 @@ export class KvStateMachine {
   #lineage = new LineageRecorder();
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, while it is being applied in several steps. */
-  #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
-  #awaited: DamagedValue | null = null;
+  #running: { readonly command: Command; readonly steps: Steps<StoreCommandOutcome> } | null = null;
+  #blockingValue: DamagedValue | null = null;
   /** The author of the current entry, or null if its revision gets no stamp. */
   #author: ByteString | null = null;
 
@@ -135,8 +141,8 @@ export class KvStateMachine {
   }
 
   /** The damaged value without which the running entry cannot take its next step. */
-  get awaited(): DamagedValue | null {
-    return this.#awaited;
+  get blockingValue(): DamagedValue | null {
+    return this.#blockingValue;
   }
 
   /** Returns undefined for a missing key, which is different from the value "". */
@@ -149,7 +155,7 @@ export class KvStateMachine {
   isRepetition(command: Command): boolean {
     const isRouted =
       command.routed !== null &&
-      this.#retries.sessions.admission(command.routed, this.#knowsClients) !== "new";
+      this.#retries.sessions.admission(command.routed, this.#hasClientSessions) !== "new";
     return isRouted || this.#retries.hasRequest(command);
   }
 
@@ -159,7 +165,7 @@ export class KvStateMachine {
   }
 
   /** Applies the entry at `index`, which must be the next one, at once. */
-  apply(index: number, command: Command): CommandResult {
+  apply(index: number, command: Command): ApplyResult {
     let result = this.begin(index, command);
     while (result === null) result = this.resume();
     return result;
@@ -169,14 +175,14 @@ export class KvStateMachine {
    * Begins to apply the entry at `index`, which must be the next one. Returns null if that takes more steps: call `resume`. Throws
    * DamagedValue if the command needs one that nobody repairs. Then this machine must not be used any more.
    */
-  begin(index: number, command: Command): CommandResult | null {
-    this.#expect(index);
+  begin(index: number, command: Command): ApplyResult | null {
+    this.#assertNextIndex(index);
     const { routed, timeMs = 0 } = command;
     const isStamped = timeMs > 0 && this.#clusterInfo.version >= STAMPS_VERSION;
-    if (isStamped) this.#store.stamps.advanceTo(timeMs, this.#clusterInfo.version >= STEPS_BACK_VERSION);
+    if (isStamped) this.#store.stamps.advanceTo(timeMs, this.#clusterInfo.version >= BACKWARD_STAMPS_VERSION);
     this.#author = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retries;
-    const admission = routed === null ? "new" : sessions.admission(routed, this.#knowsClients);
+    const admission = routed === null ? "new" : sessions.admission(routed, this.#hasClientSessions);
     if (routed !== null && admission !== "new") {
       this.#appliedIndex = index;
       return admission === "expired" ? EXPIRED : { kind: "repeated", answer: sessions.answerTo(routed) };
@@ -186,15 +192,15 @@ export class KvStateMachine {
   }
 
   /** Takes the next step of the entry that was begun. See `begin`. */
-  resume(): CommandResult | null {
+  resume(): ApplyResult | null {
     const { command, steps } = defined(this.#running, "an entry was begun");
     const step = steps.next();
-    this.#awaited = step.done === true ? null : (step.value ?? null);
+    this.#blockingValue = step.done === true ? null : (step.value ?? null);
     if (step.done !== true) return null;
     const outcome = step.value;
-    const result = outcome.kind === "refused" ? outcome : this.#appliedWith(outcome.result);
+    const result = outcome.kind === "refused" ? outcome : this.#commitWithResult(outcome.result);
     if (result instanceof DamagedValue) {
-      this.#awaited = result;
+      this.#blockingValue = result;
       this.#running = { command, steps: finishedWith(outcome) };
       return null;
     }
@@ -206,21 +212,21 @@ export class KvStateMachine {
    * Skips a transaction whose comparison needs a lost value. This is unsafe if other members apply the log: they would
    * diverge.
    */
-  leaveOut(): void {
-    assert(this.#awaited?.isGivenUp === true, "the entry waits for a value that is given up");
-    this.#awaited = null;
+  skipBlockedEntry(): void {
+    assert(this.#blockingValue?.isGivenUp === true, "the entry waits for a value that is given up");
+    this.#blockingValue = null;
     this.#running = null;
     this.#appliedIndex += 1;
   }
 
   /** Skips the entry at `index`, which has no command and must be the next one. */
   skip(index: number): void {
-    this.#expect(index);
+    this.#assertNextIndex(index);
     this.#appliedIndex = index;
   }
 
   /** Adds the entry that was applied or skipped last to the lineage. */
-  record(entry: SummedEntry): void {
+  record(entry: ChecksummedEntry): void {
     if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
   }
 
@@ -230,8 +236,8 @@ export class KvStateMachine {
   }
 
   /** Like `freeze`, for a reader of versions instead of segments. The caller releases the store. */
-  freezeWithHistory(giveWay: GiveWay | null = null): StateParts {
-    return partsOf(this.#settledState(), new FrozenStore(this.#store, "history", giveWay));
+  freezeWithHistory(onEvict: PinEvictionHandler | null = null): StateParts {
+    return freezeParts(this.#settledState(), new FrozenStore(this.#store, "history", onEvict));
   }
 
   /** Freezes the store alone, which is possible between the steps of an entry, too. The caller releases it. */
@@ -239,7 +245,7 @@ export class KvStateMachine {
     return new FrozenStore(this.#store, "history");
   }
 
-  get #knowsClients(): boolean {
+  get #hasClientSessions(): boolean {
     return this.#clusterInfo.version >= CLIENT_SESSIONS_VERSION;
   }
 
@@ -273,7 +279,7 @@ export class KvStateMachine {
     );
     store.segments.tuning = this.#tuning;
     store.counts = this.#store.counts;
-    this.#awaited = null;
+    this.#blockingValue = null;
     this.#running = null;
     this.#store = store;
     this.#nextStore = null;
@@ -284,17 +290,17 @@ export class KvStateMachine {
     this.#appliedIndex = appliedIndex;
   }
 
-  #finish({ routed }: Command, result: CommandResult): CommandResult {
+  #finish({ routed }: Command, result: ApplyResult): ApplyResult {
     this.#appliedIndex += 1;
-    if (routed !== null && this.#knowsClients) this.#retries.sessions.makeRoom(routed);
+    if (routed !== null && this.#hasClientSessions) this.#retries.sessions.evictClientSessionIfFull(routed);
     if (routed !== null)
       this.#retries.sessions.remember(this.#appliedIndex, routed, rememberedAnswer(result));
     return result;
   }
 
   /** Runs a command unless it is a duplicate, or an alarm or standby mode blocks it. Returns null if it needs more steps. */
-  #runOnce(index: number, command: Command): CommandResult | null {
-    if (this.#clusterInfo.isStandby && isOfClient(command)) return { kind: "refused", why: "standby" };
+  #runOnce(index: number, command: Command): ApplyResult | null {
+    if (this.#clusterInfo.isStandby && isClientWrite(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // A refused request is not remembered: its retry must take effect when the alarm has ended.
@@ -305,37 +311,37 @@ export class KvStateMachine {
     return this.#retries.repeatsRequest(index, command) ? REPEATED : this.#run(command);
   }
 
-  #run(command: Command): CommandResult | null {
+  #run(command: Command): ApplyResult | null {
     switch (command.kind) {
       case "put":
         this.#store.writer.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
-        return this.#applied("");
+        return this.#commit("");
       case "putMany":
         for (const [key, value] of lastWrites(command.writes)) this.#store.writer.put(key, value, NO_LEASE);
-        return this.#applied("");
+        return this.#commit("");
       case "baseWrites":
         for (const [key, value] of lastWrites(command.writes)) this.#store.writer.putBase(key, value);
-        return this.#applied("");
+        return this.#commit("");
       case "auth":
         return this.#changeAuth(command.change);
       case "clusterInfo":
-        this.#clusterInfo = this.#clusterInfo.after(command.change);
-        return this.#applied("");
+        this.#clusterInfo = this.#clusterInfo.withChange(command.change);
+        return this.#commit("");
       case "standby":
-        this.#running = { command, steps: this.#takeStep(command.step) };
+        this.#running = { command, steps: this.#applyStandbyStep(command.step) };
         return null;
       default:
         if (command.kind === "compact" && compactionRefusal(this.#store, command.revision) === null)
-          this.onCompacting?.(command.revision, isOfClient(command));
+          this.onCompacting?.(command.revision, isClientWrite(command));
         this.#running = {
           command,
-          steps: change(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),
+          steps: applyStoreCommand(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),
         };
         return null;
     }
   }
 
-  *#takeStep(step: StandbyStep): Steps<ChangeOutcome> {
+  *#applyStandbyStep(step: StandbyStep): Steps<StoreCommandOutcome> {
     const newStore = (): RevisionStore => {
       this.#nextStore = new RevisionStore();
       this.#nextStore.segments.tuning = this.#tuning;
@@ -343,7 +349,7 @@ export class KvStateMachine {
       return this.#nextStore;
     };
     const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
-    const after = yield* takeStep(
+    const after = yield* applyStandbyStep(
       { ...before, index: this.#appliedIndex + 1, isStamped: this.#author !== null, newStore },
       step,
     );
@@ -352,57 +358,57 @@ export class KvStateMachine {
     if (after.store !== before.store) this.onReplacing?.();
     this.#store = after.store;
     this.#auth = after.auth;
-    this.#clusterInfo = this.#clusterInfo.after({ kind: "standby", standby: after.standby });
+    this.#clusterInfo = this.#clusterInfo.withChange({ kind: "standby", standby: after.standby });
     return { kind: "done", result: Buffer.alloc(0) };
   }
 
-  #changeAuth(authChange: AuthChange): CommandResult {
-    const outcome = this.#auth.after(authChange);
+  #changeAuth(authChange: AuthChange): ApplyResult {
+    const outcome = this.#auth.withChange(authChange);
     if (typeof outcome === "string") return { kind: "refused", why: outcome };
     this.#auth = outcome;
-    return this.#applied("");
+    return this.#commit("");
   }
 
   /**
    * Commits and builds the response, or returns the damaged value that the response must wait for. If the value is
    * lost, the command still takes effect, and only its response fails.
    */
-  #appliedWith(result: OperationResult | Buffer): CommandResult | DamagedValue {
-    if (Buffer.isBuffer(result)) return this.#applied(result.toString("latin1"));
+  #commitWithResult(result: OperationResult | Buffer): ApplyResult | DamagedValue {
+    if (Buffer.isBuffer(result)) return this.#commit(result.toString("latin1"));
     let response: ByteString | null = null;
     try {
       response = encodeShortResult(result, MAX_ANSWER_BYTES);
     } catch (error) {
       if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
-      if (error.mayArrive) return error;
+      if (error.mayBeRepaired) return error;
     }
-    return response === null ? { ...this.#applied(""), long: result } : this.#applied(response);
+    return response === null ? { ...this.#commit(""), long: result } : this.#commit(response);
   }
 
-  #applied(response: ByteString): CommandResult & { readonly kind: "applied" } {
+  #commit(response: ByteString): ApplyResult & { readonly kind: "applied" } {
     this.#store.writer.commit(this.#author);
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 
-  #expect(index: number): void {
+  #assertNextIndex(index: number): void {
     if (index !== this.#appliedIndex + 1 || this.#running !== null)
       throw new AssertionError(`entry ${index} applied after entry ${this.#appliedIndex}`);
   }
 }
 
 /** Returns whether a command is a client write, which a standby refuses. The leader's own compactions have no routing ids. */
-function isOfClient(command: Command): boolean {
+function isClientWrite(command: Command): boolean {
   if (command.kind === "compact") return command.routed !== null;
   return command.kind !== "standby" && declarationOf(command).changes !== "metadata";
 }
 
-function* finishedWith(outcome: ChangeOutcome): Steps<ChangeOutcome> {
+function* finishedWith(outcome: StoreCommandOutcome): Steps<StoreCommandOutcome> {
   yield;
   return outcome;
 }
 
 /** Returns the response to cache for retries of the command. */
-function rememberedAnswer(result: CommandResult): RememberedCall["answer"] {
+function rememberedAnswer(result: ApplyResult): RememberedCall["answer"] {
   if (result.kind === "refused") return result.why;
   return result.kind === "applied" && result.long === undefined ? result.answer : null;
 }

@@ -1,11 +1,11 @@
 /** An item of the deadline heap. `position` is its heap index, or -1 if it is not in the heap. */
-export interface Deadline {
+export interface DeadlineItem {
   endsAtMs: number;
   position: number;
 }
 
 /** A binary heap whose items can be removed. */
-export class Deadlines<T extends Deadline> {
+export class DeadlineHeap<T extends DeadlineItem> {
   readonly #heap: T[] = [];
 
   get earliest(): T | null {
@@ -14,17 +14,17 @@ export class Deadlines<T extends Deadline> {
 
   /** Adds an item, or moves it after its time has changed. */
   set(item: T): void {
-    this.#settle(item, item.position < 0 ? this.#heap.push(item) - 1 : item.position);
+    this.#sift(item, item.position < 0 ? this.#heap.push(item) - 1 : item.position);
   }
 
   delete(item: T): void {
     if (item.position < 0) return;
     const last = this.#heap.pop() as T;
-    if (last !== item) this.#settle(last, item.position);
+    if (last !== item) this.#sift(last, item.position);
     item.position = -1;
   }
 
-  #settle(item: T, from: number): void {
+  #sift(item: T, from: number): void {
     const heap = this.#heap;
     const { endsAtMs } = item;
     let at = from;

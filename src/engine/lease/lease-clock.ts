@@ -1,11 +1,11 @@
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import type { LeaseId } from "../kv/key-version.ts";
-import type { Lease } from "../kv/leases.ts";
+import type { LeaseRecord } from "../kv/leases.ts";
 import type { StateReader } from "../kv/state-reader.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
 import type { Node } from "../node/node.ts";
 import { SavedTtls } from "./saved-ttls.ts";
-import { LeaseTimes, type LeaseTime } from "./lease-times.ts";
+import { LeaseDeadlines, type LeaseTime } from "./lease-times.ts";
 import { PendingRevocations } from "./pending-revocations.ts";
 
 const CHECK_MS = 500;
@@ -38,7 +38,7 @@ export class LeaseClock {
   #checkedMs = Infinity;
   #stalledMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */
-  #times: LeaseTimes | null = null;
+  #times: LeaseDeadlines | null = null;
   /** The term for which `#times` holds. */
   #term: number | null = null;
   /** How many revocations were proposed, and have no outcome yet. */
@@ -58,7 +58,7 @@ export class LeaseClock {
   }
 
   start(): void {
-    this.#planCheck(CHECK_MS);
+    this.#scheduleCheck(CHECK_MS);
   }
 
   stop(): void {
@@ -66,7 +66,7 @@ export class LeaseClock {
   }
 
   /** Returns whether this leader can renew the leases without applying more entries: they exist, and nothing revokes them. */
-  areSettled(ids: readonly LeaseId[]): boolean {
+  areRenewable(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
     if (this.#leadingTerm() === null) return false;
     const revoked = this.#revocations.after(appliedIndex);
@@ -77,8 +77,8 @@ export class LeaseClock {
   extend(ids: readonly LeaseId[]): void {
     const term = this.#leadingTerm();
     if (term === null) return;
-    const times = this.#presentTimes(term);
-    for (const id of ids) this.#beginAgain(id, times);
+    const times = this.#currentDeadlines(term);
+    for (const id of ids) this.#resetTtl(id, times);
   }
 
   /**
@@ -86,15 +86,15 @@ export class LeaseClock {
    * server that has just confirmed its leadership may call this, and it must wait for `undoSavedTtl` before it answers.
    */
   renew(id: LeaseId): number {
-    const seconds = this.#beginAgain(id, this.#presentTimes());
+    const seconds = this.#resetTtl(id, this.#currentDeadlines());
     this.counts.renewed += Number(seconds > 0);
     return seconds;
   }
 
-  #beginAgain(id: LeaseId, times: LeaseTimes): number {
+  #resetTtl(id: LeaseId, times: LeaseDeadlines): number {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null) return 0;
-    const time = times.of(lease);
+    const time = times.deadlineOf(lease);
     if (time.endsAtMs <= this.#nowMs()) return 0;
     times.begin(time, lease.ttlSeconds);
     return lease.ttlSeconds;
@@ -108,7 +108,7 @@ export class LeaseClock {
     const term = this.#leadingTerm();
     if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
-    const saving = lease === null ? null : this.#presentTimes(term).of(lease).saving;
+    const saving = lease === null ? null : this.#currentDeadlines(term).deadlineOf(lease).saving;
     return saving === null ? null : this.#savedTtls.undo(saving);
   }
 
@@ -118,28 +118,28 @@ export class LeaseClock {
     return lease === null ? 0 : Math.max(0, Math.floor(this.#remainingMs(lease) / 1000));
   }
 
-  #planCheck(delayMs: number): void {
+  #scheduleCheck(delayMs: number): void {
     this.#checkedMs = this.#clock.nowMs();
     this.#timer = this.#clock.setTimer(delayMs, () => {
       this.#stalledMs = this.#clock.nowMs() - this.#nowMs();
       this.#checkedMs = this.#clock.nowMs();
       const isLeader = this.#leadingTerm() !== null;
       if (!isLeader) this.#forgetTimes();
-      const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
-      this.#revokeEnded();
+      const hasMore = isLeader && this.#currentDeadlines().discover(STEP_LEASES);
+      this.#revokeExpired();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
-      const isSaving = savesTimes && this.#savedTtls.saveDue(this.#presentTimes());
-      this.#planCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
+      const isSaving = savesTimes && this.#savedTtls.saveDue(this.#currentDeadlines());
+      this.#scheduleCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
     });
   }
 
-  #revokeEnded(): void {
+  #revokeExpired(): void {
     if (this.#leadingTerm() === null || this.#machine.clusterInfo.isCorrupt) return;
-    const times = this.#presentTimes();
+    const times = this.#currentDeadlines();
     let revoked: ReadonlySet<LeaseId> | null = null;
     const skipped: LeaseTime[] = [];
     while (this.#revoking < MAX_REVOKING) {
-      const time = times.takeEnded();
+      const time = times.takeExpired();
       if (time === null) break;
       // Do not queue a second revocation of an id: it could hit a new lease that reuses the id.
       revoked ??= this.#revocations.after(this.#machine.appliedIndex);
@@ -152,7 +152,7 @@ export class LeaseClock {
     for (const each of skipped) times.putBack(each);
   }
 
-  async #revoke(times: LeaseTimes, time: LeaseTime): Promise<void> {
+  async #revoke(times: LeaseDeadlines, time: LeaseTime): Promise<void> {
     const lease = time.lease.id;
     this.#revoking += 1;
     const outcome = await this.#node.execute({ kind: "revokeLease", lease, request: null, routed: null });
@@ -161,7 +161,7 @@ export class LeaseClock {
     if (outcome.kind !== "done") return;
     this.counts.expired += Number(outcome.result.kind === "applied");
     // Refill at half capacity, so that a backlog of expired leases does not wait for the next check.
-    if (this.#revoking === MAX_REVOKING / 2) this.#revokeEnded();
+    if (this.#revoking === MAX_REVOKING / 2) this.#revokeExpired();
   }
 
   /** Returns the monotonic time, excluding process stalls. */
@@ -169,8 +169,8 @@ export class LeaseClock {
     return Math.min(this.#clock.nowMs(), this.#checkedMs + MAX_COUNTED_MS) - this.#stalledMs;
   }
 
-  #remainingMs(lease: Lease): number {
-    return this.#presentTimes().of(lease).endsAtMs - this.#nowMs();
+  #remainingMs(lease: LeaseRecord): number {
+    return this.#currentDeadlines().deadlineOf(lease).endsAtMs - this.#nowMs();
   }
 
   /** Returns the term if this server leads and has applied its no-op, else null. Before that, saved TTLs may be stale. */
@@ -181,11 +181,11 @@ export class LeaseClock {
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
   }
 
-  #presentTimes(currentTerm: number | null = this.#leadingTerm()): LeaseTimes {
+  #currentDeadlines(currentTerm: number | null = this.#leadingTerm()): LeaseDeadlines {
     const { leases } = this.#machine.store;
     if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
     this.#term = currentTerm;
-    return (this.#times ??= new LeaseTimes(leases, { nowMs: () => this.#nowMs() }));
+    return (this.#times ??= new LeaseDeadlines(leases, { nowMs: () => this.#nowMs() }));
   }
 
   #forgetTimes(): void {

@@ -1,46 +1,46 @@
-import { HALVES, WHOLE } from "../../base/protobuf/message-cursor.ts";
-import type { Lease, SavedTtl, LeaseListener } from "../kv/leases.ts";
+import { INT64_SCRATCH_HALVES, INT64_SCRATCH } from "../../base/protobuf/message-cursor.ts";
+import type { LeaseRecord, SavedTtl, LeaseListener } from "../kv/leases.ts";
 import type { LeaseReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../../base/clock.ts";
-import { Deadlines, type Deadline } from "./deadlines.ts";
+import { DeadlineHeap, type DeadlineItem } from "./deadlines.ts";
 
-export interface LeaseTime extends Deadline {
-  readonly lease: Lease;
+export interface LeaseTime extends DeadlineItem {
+  readonly lease: LeaseRecord;
   /** The schedule for saving the remaining TTL, or null for a short lease. */
-  readonly saving: SavingTime | null;
+  readonly saving: TtlSaveSchedule | null;
 }
 
 /** What a leader knows of the saved TTLs of a long lease. */
-export interface SavingTime extends Deadline {
-  readonly lease: Lease;
+export interface TtlSaveSchedule extends DeadlineItem {
+  readonly lease: LeaseRecord;
   /** How many TTL saves may have reached the log, and how many of those a committed reset has cleared. */
   proposed: number;
   undone: number;
 }
 
 /** Only leases with at least this TTL are saved. Restarting a shorter one after a leader change delays its expiry little. */
-const LONG_SECONDS = 120;
+const LONG_LEASE_SECONDS = 120;
 
 /** The lowest TTL that is saved, so that a client has time to find the new leader and renew. */
 const MIN_SAVED_SECONDS = 5;
 
 /** Returns how often a lease's remaining TTL is saved: every 30th of the TTL, between 10 s and 5 minutes. */
-function savingIntervalMs({ ttlSeconds }: Lease): number {
+function savingIntervalMs({ ttlSeconds }: LeaseRecord): number {
   return 1000 * Math.min(300, Math.max(10, ttlSeconds / 30));
 }
 
 /** Leases are sharded over this many maps, because resizing one map of a million leases blocks the event loop. */
-const MAPS = 64;
+const MAP_SHARDS = 64;
 
 /** The lease deadlines of one leader in one term. A lease's timer starts when the leader first sees the lease. */
-export class LeaseTimes implements LeaseListener {
+export class LeaseDeadlines implements LeaseListener {
   readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
   /** Deadlines are keyed by lease object, so a new lease that reuses an id gets a new deadline. */
-  readonly #times = Array.from({ length: MAPS }, () => new Map<Lease, LeaseTime>());
-  readonly #deadlines = new Deadlines<LeaseTime>();
-  readonly #savedTtls = new Deadlines<SavingTime>();
-  readonly #unseen: Iterator<Lease>;
+  readonly #times = Array.from({ length: MAP_SHARDS }, () => new Map<LeaseRecord, LeaseTime>());
+  readonly #deadlines = new DeadlineHeap<LeaseTime>();
+  readonly #savedTtls = new DeadlineHeap<TtlSaveSchedule>();
+  readonly #unseen: Iterator<LeaseRecord>;
 
   constructor(leases: LeaseReader, clock: Pick<Clock, "nowMs">) {
     this.leases = leases;
@@ -58,16 +58,16 @@ export class LeaseTimes implements LeaseListener {
     for (let left = count; left > 0; left--) {
       const next = this.#unseen.next();
       if (next.done === true) return false;
-      this.of(next.value);
+      this.deadlineOf(next.value);
     }
     return true;
   }
 
-  of(lease: Lease): LeaseTime {
+  deadlineOf(lease: LeaseRecord): LeaseTime {
     let time = this.#mapOf(lease).get(lease);
     if (time === undefined) {
       const proposed = Number(lease.remainingSeconds !== null);
-      const isLong = proposed > 0 || lease.ttlSeconds >= LONG_SECONDS;
+      const isLong = proposed > 0 || lease.ttlSeconds >= LONG_LEASE_SECONDS;
       const saving = isLong ? { lease, endsAtMs: 0, position: -1, proposed, undone: 0 } : null;
       time = { lease, endsAtMs: 0, position: -1, saving };
       this.#mapOf(lease).set(lease, time);
@@ -81,7 +81,7 @@ export class LeaseTimes implements LeaseListener {
     const nowMs = this.#clock.nowMs();
     time.endsAtMs = nowMs + 1000 * seconds;
     this.#deadlines.set(time);
-    if (time.saving !== null) this.#plan(time.saving, nowMs);
+    if (time.saving !== null) this.#scheduleSave(time.saving, nowMs);
   }
 
   /** Returns up to `count` saved TTLs that are due. They must be proposed in this turn, or never. */
@@ -94,22 +94,22 @@ export class LeaseTimes implements LeaseListener {
       const { id, grantIndex } = next.lease;
       const remainingSeconds = Math.max(
         MIN_SAVED_SECONDS,
-        Math.ceil((this.of(next.lease).endsAtMs - nowMs) / 1000),
+        Math.ceil((this.deadlineOf(next.lease).endsAtMs - nowMs) / 1000),
       );
       due.push({ id, grantIndex, remainingSeconds });
       next.proposed += 1;
-      this.#plan(next, nowMs);
+      this.#scheduleSave(next, nowMs);
     }
     return due;
   }
 
-  #plan(saving: SavingTime, nowMs: number): void {
+  #scheduleSave(saving: TtlSaveSchedule, nowMs: number): void {
     saving.endsAtMs = nowMs + savingIntervalMs(saving.lease);
     this.#savedTtls.set(saving);
   }
 
   /** Returns a lease whose time is over; null if there is none. It is not returned again before `putBack`. */
-  takeEnded(): LeaseTime | null {
+  takeExpired(): LeaseTime | null {
     const { earliest } = this.#deadlines;
     if (earliest === null || earliest.endsAtMs > this.#clock.nowMs()) return null;
     this.#deadlines.delete(earliest);
@@ -121,11 +121,11 @@ export class LeaseTimes implements LeaseListener {
     if (this.#mapOf(time.lease).has(time.lease)) this.#deadlines.set(time);
   }
 
-  granted(lease: Lease): void {
-    this.of(lease);
+  granted(lease: LeaseRecord): void {
+    this.deadlineOf(lease);
   }
 
-  removed(lease: Lease): void {
+  removed(lease: LeaseRecord): void {
     const time = this.#mapOf(lease).get(lease);
     if (time === undefined) return;
     this.#deadlines.delete(time);
@@ -133,8 +133,8 @@ export class LeaseTimes implements LeaseListener {
     this.#mapOf(lease).delete(lease);
   }
 
-  #mapOf({ id }: Lease): Map<Lease, LeaseTime> {
-    WHOLE[0] = id;
-    return this.#times[(HALVES[0] as number) & (MAPS - 1)] as Map<Lease, LeaseTime>;
+  #mapOf({ id }: LeaseRecord): Map<LeaseRecord, LeaseTime> {
+    INT64_SCRATCH[0] = id;
+    return this.#times[(INT64_SCRATCH_HALVES[0] as number) & (MAP_SHARDS - 1)] as Map<LeaseRecord, LeaseTime>;
   }
 }

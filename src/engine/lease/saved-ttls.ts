@@ -8,12 +8,12 @@
  */
 import type { SavedTtl } from "../kv/leases.ts";
 import type { Node } from "../node/node.ts";
-import type { SavingTime, LeaseTimes } from "./lease-times.ts";
+import type { TtlSaveSchedule, LeaseDeadlines } from "./lease-times.ts";
 
 /** The maximum leases per log entry: about 20 KB, which is applied within a millisecond or two. */
 const MAX_LEASES = 1000;
 
-interface Undoing {
+interface ResetBatch {
   readonly savedTtls: SavedTtl[];
   readonly isCommitted: Promise<boolean>;
 }
@@ -21,7 +21,7 @@ interface Undoing {
 export class SavedTtls {
   readonly #node: Pick<Node, "execute">;
   /** The renewals of this turn, which share an entry. */
-  #undoing: Undoing | null = null;
+  #resetBatch: ResetBatch | null = null;
   /** The number of saved TTLs in the entry that is in flight. */
   #saving = 0;
 
@@ -30,7 +30,7 @@ export class SavedTtls {
   }
 
   /** Proposes saved TTLs that are due, one entry at a time. Returns whether more may be due. */
-  saveDue(times: LeaseTimes): boolean {
+  saveDue(times: LeaseDeadlines): boolean {
     if (this.#saving === 0) {
       const due = times.takeDueTtls(MAX_LEASES);
       this.#saving = due.length;
@@ -40,12 +40,12 @@ export class SavedTtls {
   }
 
   /** Clears a lease's saved TTLs, and resolves to whether that was committed. Returns null if it has none. */
-  undo(time: SavingTime): Promise<boolean> | null {
+  undo(time: TtlSaveSchedule): Promise<boolean> | null {
     const { proposed, lease } = time;
     if (time.undone === proposed) return null;
-    const { savedTtls, isCommitted } = (this.#undoing ??= this.#nextUndoing());
+    const { savedTtls, isCommitted } = (this.#resetBatch ??= this.#startResetBatch());
     savedTtls.push({ id: lease.id, grantIndex: lease.grantIndex, remainingSeconds: null });
-    if (savedTtls.length === MAX_LEASES) this.#undoing = null;
+    if (savedTtls.length === MAX_LEASES) this.#resetBatch = null;
     return isCommitted.then((isDone) => {
       if (isDone) time.undone = Math.max(time.undone, proposed);
       return isDone;
@@ -53,10 +53,10 @@ export class SavedTtls {
   }
 
   /** Starts a batch of resets. It is proposed in a microtask, and so in the same term as its renewals. */
-  #nextUndoing(): Undoing {
+  #startResetBatch(): ResetBatch {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
-      if (this.#undoing?.savedTtls === savedTtls) this.#undoing = null;
+      if (this.#resetBatch?.savedTtls === savedTtls) this.#resetBatch = null;
       return this.#propose(savedTtls);
     });
     return { savedTtls, isCommitted };

@@ -1,14 +1,14 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../kv/commands/command-codec.ts";
 import type { Command } from "../kv/commands/command.ts";
-import type { CommandResult } from "../kv/state-machine.ts";
+import type { ApplyResult } from "../kv/state-machine.ts";
 import type { Pace } from "../kv/steps.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { NodeContext } from "./node-parts.ts";
 
 export interface AppliedCommand {
   readonly command: Command;
-  readonly result: CommandResult;
+  readonly result: ApplyResult;
 }
 
 /** Called for each applied entry. `applied` is null for an entry without a command. Returns false to stop applying. */

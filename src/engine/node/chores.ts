@@ -12,11 +12,11 @@ const IDLE_AFTER_MS = MAX_BEHIND_MS + 300;
 const REPEAT_MS = 100;
 const IDLE_REPEAT_MS = 1000;
 
-export class Chores {
+export class HousekeepingSchedule {
   /** Whether the next turn runs housekeeping. */
-  areDue = false;
+  isDue = false;
   /** Whether the last turn ran housekeeping. */
-  wereDone = false;
+  ranLastTurn = false;
   readonly #tickMs: number;
   readonly #onBusy: () => void;
   #sinceWorkMs = 0;
@@ -33,14 +33,14 @@ export class Chores {
   }
 
   /** Called when the node has more to do than heartbeats. */
-  worked(): void {
+  recordActivity(): void {
     const wasIdle = this.isIdle;
     this.#sinceWorkMs = 0;
     if (wasIdle) this.#onBusy();
   }
 
   done(): void {
-    this.wereDone = true;
+    this.ranLastTurn = true;
     this.#sinceDoneMs = 0;
   }
 
@@ -48,7 +48,7 @@ export class Chores {
   tick(): boolean {
     this.#sinceWorkMs += this.#tickMs;
     this.#sinceDoneMs += this.#tickMs;
-    this.areDue ||= this.#sinceDoneMs >= (this.isIdle ? IDLE_REPEAT_MS : REPEAT_MS);
-    return this.areDue;
+    this.isDue ||= this.#sinceDoneMs >= (this.isIdle ? IDLE_REPEAT_MS : REPEAT_MS);
+    return this.isDue;
   }
 }

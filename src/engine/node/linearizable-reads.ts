@@ -15,10 +15,10 @@ import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
 import { SequenceMap } from "../../base/sequence-map.ts";
-import type { ReadId, ReadOutcome } from "../raft/batch.ts";
+import type { ReadId, ReadIndexOutcome } from "../raft/batch.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
-import type { Asker } from "../raft/reads.ts";
+import type { ReadRequester } from "../raft/reads.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { NodeMeter } from "./node-parts.ts";
 import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
@@ -40,7 +40,7 @@ export type Readiness =
   | { readonly kind: "unavailable"; readonly why: string; readonly resume?: () => Promise<Readiness> };
 
 /** The two stages of confirming leadership. Both promises resolve to whether this server leads. */
-export interface Confirmation {
+export interface LeadershipConfirmation {
   /** Resolves when a majority has acknowledged this leader since the read began. */
   readonly majority: Promise<boolean>;
   /** Resolves when this server has also applied every write acknowledged before the call. */
@@ -49,7 +49,7 @@ export interface Confirmation {
 
 const YES = Promise.resolve(true);
 const NO = Promise.resolve(false);
-const UNCONFIRMED: Confirmation = { majority: NO, applied: () => NO };
+const UNCONFIRMED: LeadershipConfirmation = { majority: NO, applied: () => NO };
 
 /** How long a read waits for the log to be applied, until its caller decides whether to go on. */
 export const MAX_BEHIND_MS = 2000;
@@ -69,7 +69,7 @@ export interface ReadsParts {
 /** Answers a ReadIndex request of another server. null: this server could not confirm that it leads. */
 type RemoteReader = (readIndex: LogIndex | null) => void;
 
-interface Group {
+interface ReadGroup {
   /** How many reads of this server wait for `readiness`. */
   readers: number;
   readonly readiness: PromiseWithResolvers<Readiness>;
@@ -77,7 +77,7 @@ interface Group {
 }
 
 /** A group of reads that has requested its read index. */
-interface AskedGroup extends Group {
+interface RequestedGroup extends ReadGroup {
   readonly leaderId: MemberId;
   /** The term of the leader that was asked. */
   readonly term: Term;
@@ -85,7 +85,7 @@ interface AskedGroup extends Group {
 }
 
 /** A group of reads that has its read index, and waits for it to be applied. */
-interface ConfirmedGroup extends AskedGroup {
+interface ConfirmedGroup extends RequestedGroup {
   readonly readIndex: LogIndex;
   readonly confirmedMs: number;
 }
@@ -95,9 +95,9 @@ export class LinearizableReads {
   /** The reads that have not requested a read index yet. */
   #next = emptyGroup();
   /** The groups that wait for a read index from the local Raft core. */
-  #asked = new SequenceMap<AskedGroup>();
+  #asked = new SequenceMap<RequestedGroup>();
   /** The groups that wait for a read index from a remote leader. */
-  #inFlight: AskedGroup[] = [];
+  #inFlight: RequestedGroup[] = [];
   readonly #pipeline: Pipeline;
   /** The groups that wait for their read index to be applied, in order of confirmation. */
   #confirmed: ConfirmedGroup[] = [];
@@ -126,7 +126,7 @@ export class LinearizableReads {
   }
 
   /** Confirms with a majority that this server is still the leader. */
-  confirmLeadership(asker?: Asker): Confirmation {
+  confirmLeadership(asker?: ReadRequester): LeadershipConfirmation {
     const { raft, appliedIndex } = this.#parts;
     const leads = (): boolean => raft.status().role === "leader";
     if (this.#isStopped || !leads()) return UNCONFIRMED;
@@ -158,7 +158,7 @@ export class LinearizableReads {
   }
 
   /** Requests a read index for the new reads. Runs before the core's batch is taken, so the batch includes the request. */
-  ask(): void {
+  requestReadIndex(): void {
     const { readers, remoteReaders } = this.#next;
     if (readers === 0 && remoteReaders.length === 0) return;
     const { id, currentTerm: term } = this.#parts.raft.status();
@@ -181,7 +181,7 @@ export class LinearizableReads {
   }
 
   /** Records confirmed read indexes, and answers the reads that are ready or have failed. Runs after entries are applied. */
-  settle(outcomes: readonly ReadOutcome[], status: RaftStatus): void {
+  settle(outcomes: readonly ReadIndexOutcome[], status: RaftStatus): void {
     for (const { read, readIndex } of outcomes) {
       const group = this.#asked.get(read);
       this.#asked.delete(read);
@@ -208,13 +208,13 @@ export class LinearizableReads {
     return this.#pending >= this.#parts.maxPending;
   }
 
-  #join(): Group {
+  #join(): ReadGroup {
     this.#pending += 1;
     this.#parts.wake();
     return this.#next;
   }
 
-  #takeNext(): Group {
+  #takeNext(): ReadGroup {
     const group = this.#next;
     this.#next = emptyGroup();
     return group;
@@ -233,7 +233,7 @@ export class LinearizableReads {
     });
   }
 
-  #handleReply(group: AskedGroup, reply: PeerReply | null): void {
+  #handleReply(group: RequestedGroup, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
     const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
     if (readIndex !== null && term !== undefined) this.#parts.raft.learnCommitted({ index: readIndex, term });
@@ -242,7 +242,7 @@ export class LinearizableReads {
     else this.#fail(group, unavailable(group, "does not lead any more"));
   }
 
-  #confirm(group: AskedGroup, readIndex: LogIndex): void {
+  #confirm(group: RequestedGroup, readIndex: LogIndex): void {
     this.#lowestReadIndex = Math.min(this.#lowestReadIndex, readIndex);
     this.#answerRemote(group.remoteReaders, readIndex);
     const confirmedMs = this.#parts.clock.nowMs();
@@ -261,10 +261,10 @@ export class LinearizableReads {
   /** Fails the groups whose leader does not lead any more, unless their read index is committed on this server. */
   #failWithoutLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
     if (this.#confirmed.length === 0 && this.#inFlight.length === 0) return;
-    const hasLostLeader = (group: AskedGroup): boolean =>
+    const hasLostLeader = (group: RequestedGroup): boolean =>
       group.term !== currentTerm || group.leaderId !== leaderId;
     const isLost = (group: ConfirmedGroup): boolean => group.readIndex > commitIndex && hasLostLeader(group);
-    const lost: AskedGroup[] = this.#confirmed.filter(isLost);
+    const lost: RequestedGroup[] = this.#confirmed.filter(isLost);
     if (lost.length > 0) this.#confirmed = this.#confirmed.filter((group) => !isLost(group));
     if (this.#inFlight.some(hasLostLeader)) {
       lost.push(...this.#inFlight.filter(hasLostLeader));
@@ -310,13 +310,13 @@ export class LinearizableReads {
     };
   }
 
-  #fail(group: Group, readiness: Readiness): void {
+  #fail(group: ReadGroup, readiness: Readiness): void {
     if (group.readers > 0) this.#parts.meter?.readFailed();
     this.#answerRemote(group.remoteReaders, null);
     this.#answer(group, readiness);
   }
 
-  #answer(group: Group, readiness: Readiness): void {
+  #answer(group: ReadGroup, readiness: Readiness): void {
     this.#pending -= group.readers;
     group.readiness.resolve(readiness);
   }
@@ -328,11 +328,11 @@ export class LinearizableReads {
   }
 }
 
-function emptyGroup(): Group {
+function emptyGroup(): ReadGroup {
   return { readers: 0, readiness: Promise.withResolvers(), remoteReaders: [] };
 }
 
-function unavailable({ leaderId }: AskedGroup, why: string): Readiness {
+function unavailable({ leaderId }: RequestedGroup, why: string): Readiness {
   return { kind: "unavailable", why: `server ${leaderId} ${why}` };
 }
 

@@ -55,7 +55,7 @@ export class Messenger {
 
   /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
   handle(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
-    const retired = "toIncarnation" in request ? this.#retireBefore(request.toIncarnation) : null;
+    const retired = "toIncarnation" in request ? this.#failIfRetired(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
     if (request.kind !== "appendEntries") this.#node.wake();
     return this.#rpcs.askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
@@ -70,7 +70,7 @@ export class Messenger {
   /** Passes the latest members to the transport. Returns false if a newer incarnation has replaced this member. */
   updatePeers({ id, configuration }: RaftStatus): boolean {
     if (configuration !== this.#configuration) {
-      if (this.#retireBefore(memberOf(configuration, id)?.incarnation) !== null) return false;
+      if (this.#failIfRetired(memberOf(configuration, id)?.incarnation) !== null) return false;
       this.#configuration = configuration;
       const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
@@ -86,14 +86,14 @@ export class Messenger {
   }
 
   /** Stops the node if a newer incarnation has replaced it, before it can vote or acknowledge. Returns the error, or null. */
-  #retireBefore(incarnation: number = 0): RetiredFilesError | null {
+  #failIfRetired(incarnation: number = 0): RetiredFilesError | null {
     if (incarnation <= this.#node.incarnation) return null;
     const error = new RetiredFilesError(this.#node.raftOptions.id);
     this.#node.fail(error);
     return error;
   }
 
-  #addressed(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
+  #withIncarnation(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
     const toIncarnation = memberOf(this.#configuration ?? [], to)?.incarnation;
     return toIncarnation === undefined || request.kind === "timeoutNow"
       ? request
@@ -106,12 +106,13 @@ export class Messenger {
     const wide: MemberId[] = [];
     for (const [id, pipeline] of this.#pipelines) {
       if (pipeline.isDue()) due.push(id);
-      if (pipeline.isWide) wide.push(id);
+      if (pipeline.hasHighBandwidth) wide.push(id);
     }
-    return this.#node.raft.takeBatch({ due, wide, rests: this.#rests });
+    return this.#node.raft.takeBatch({ due, highBandwidth: wide, isThrottled: this.#isThrottled });
   }
 
-  readonly #rests = (follower: MemberId): boolean => this.#pipelines.get(follower)?.isResting() === true;
+  readonly #isThrottled = (follower: MemberId): boolean =>
+    this.#pipelines.get(follower)?.isThrottled() === true;
 
   send({ requests, replies, persist, fetches }: Batch): void {
     for (const { to, request } of requests) {
@@ -121,10 +122,10 @@ export class Messenger {
           : undefined;
       const settle = (reply: PeerReply | Reply | null): void => {
         ended?.(reply !== null);
-        this.#settled(to, request, reply);
+        this.#handleOutcome(to, request, reply);
       };
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
-      else this.#node.transport.send(to, this.#addressed(to, request), settle);
+      else this.#node.transport.send(to, this.#withIncarnation(to, request), settle);
     }
     // Flush to followers before the local write, because replication takes longer than the local fsync.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
@@ -159,10 +160,10 @@ export class Messenger {
     };
   }
 
-  #settled(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
+  #handleOutcome(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply") this.#admission.reported(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
-      this.#time.reported(to, reply.timeOfDayMs);
+      this.#time.recordPeerTime(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
     if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
     if (request.kind !== "appendEntries") this.#node.wake();

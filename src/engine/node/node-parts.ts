@@ -1,8 +1,8 @@
 import type { Command, RoutedCall } from "../kv/commands/command.ts";
-import type { CommandResult, KvStateMachine } from "../kv/state-machine.ts";
+import type { ApplyResult, KvStateMachine } from "../kv/state-machine.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import type { Raft } from "../raft/raft.ts";
-import type { Recovered, Storage } from "../storage/storage.ts";
+import type { RecoveredStorage, Storage } from "../storage/storage.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Reserve } from "../storage/fs/reserve.ts";
 import type { DiskSpace } from "./upkeep/disk-space.ts";
@@ -67,7 +67,7 @@ export interface HoldOptions {
 export interface NodeMeter {
   applying(): void;
   /** Called when the command announced by `applying` is done, possibly in a later turn. */
-  applied(command: Command, result: CommandResult): void;
+  applied(command: Command, result: ApplyResult): void;
   /** A group of linearizable reads has got its read index. */
   readConfirmed(durationMs: number): void;
   readFailed(): void;
@@ -105,7 +105,7 @@ export interface NodeParts {
   /** An empty state machine, into which the node restores the recovered snapshot. */
   readonly machine: KvStateMachine;
   /** The state that was recovered from disk when the storage was opened. */
-  readonly recovered: Recovered;
+  readonly recovered: RecoveredStorage;
   readonly onEvent: (event: NodeEvent) => void;
   readonly meter?: NodeMeter;
   /** Called when the state machine has changed. */
@@ -118,7 +118,7 @@ export interface NodeParts {
 export interface NodeObserver {
   /** Called before each turn. Commands proposed here are included in that turn's batch. */
   beforeTurn?(): void;
-  applied?(ids: RoutedCall, result: CommandResult): void;
+  applied?(ids: RoutedCall, result: ApplyResult): void;
   /** Called when an entry has changed users, roles or cluster metadata, or has compacted the store. */
   changed?(
     entry: Entry,

@@ -16,7 +16,7 @@ import type { Command } from "../kv/commands/command.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
-import type { Asker } from "../raft/reads.ts";
+import type { ReadRequester } from "../raft/reads.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
@@ -24,15 +24,20 @@ import { DiskStall } from "./checks/disk-stall.ts";
 import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
-import { ReturnWatch } from "./checks/return-watch.ts";
-import { Chores } from "./chores.ts";
+import { PeerReconnectWatch } from "./checks/return-watch.ts";
+import { HousekeepingSchedule } from "./chores.ts";
 import type { Batch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
-import { LinearizableReads, type Confirmation, type Readiness } from "./linearizable-reads.ts";
+import { LinearizableReads, type LeadershipConfirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
-import type { ChangeOutcome, ProposalRefusal, CommandOutcome, AcceptedOutcome } from "./pending-proposals.ts";
+import type {
+  ConfigurationChangeOutcome,
+  ProposalRefusal,
+  CommandOutcome,
+  AcceptedOutcome,
+} from "./pending-proposals.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
@@ -61,7 +66,7 @@ export class Node {
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
-  readonly #chores: Chores;
+  readonly #housekeeping: HousekeepingSchedule;
   readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
@@ -86,7 +91,7 @@ export class Node {
     if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
-    this.#chores = new Chores(tickMs, () => this.#ticker.plan());
+    this.#housekeeping = new HousekeepingSchedule(tickMs, () => this.#ticker.reschedule());
     const { incarnation = 0 } = recovered.identity;
     const wake = (): void => this.wake();
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
@@ -114,7 +119,7 @@ export class Node {
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
     this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUp() });
-    const returnWatch = new ReturnWatch(this.#context);
+    const returnWatch = new PeerReconnectWatch(this.#context);
     this.#ticker = new Ticker(
       clock,
       tickMs,
@@ -132,7 +137,7 @@ export class Node {
       () => {
         this.#input((raft) => raft.stalled());
         // A stall discards the ticks that were slept through, so keep a CPU-starved process out of idle sleep.
-        this.#chores.worked();
+        this.#housekeeping.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),
     );
@@ -144,7 +149,7 @@ export class Node {
     this.feed = new LogFeed(this.#context);
     this.maintenance = new Maintenance(this.#context, this.#messenger, this.feed, this.#reads);
     this.health = new NodeHealth(this.#context, this.#proposer);
-    this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
+    this.#applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
@@ -249,7 +254,7 @@ export class Node {
   }
 
   /** Confirms leadership with a majority. `asker` is the follower that forwarded the request, if any. */
-  confirmLeadership(asker?: Asker): Confirmation {
+  confirmLeadership(asker?: ReadRequester): LeadershipConfirmation {
     return this.#reads.confirmLeadership(asker);
   }
 
@@ -268,7 +273,7 @@ export class Node {
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
-  changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome> {
+  changeConfiguration(change: ConfigurationChange): Promise<ConfigurationChangeOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "stopping" });
     return this.#proposer.changeConfiguration(change);
   }
@@ -287,10 +292,10 @@ export class Node {
   handleRequest(request: PeerRequest): Promise<PeerReply> {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
-    if (!this.#chores.isIdle && !this.#ticker.isSleeping) return this.#handle(request);
+    if (!this.#housekeeping.isIdle && !this.#ticker.isSleeping) return this.#handle(request);
     this.#ticker.catchUp();
     const reply = this.#handle(request);
-    this.#ticker.plan();
+    this.#ticker.reschedule();
     return reply;
   }
 
@@ -308,19 +313,19 @@ export class Node {
   #input(feed: (raft: Raft) => void, endsHeartbeat: boolean = false): void {
     if (this.#state !== "running") return;
     feed(this.#raft);
-    if (!endsHeartbeat || !this.#raft.isAtRest) this.requestTurn();
+    if (!endsHeartbeat || !this.#raft.isIdleLeader) this.requestTurn();
   }
 
   #tickCore(): void {
     const hasEffects = this.#raft.tick();
     // A server that may not campaign forgets its leader without an event, so request housekeeping here.
     if (hasEffects && this.#raft.leaderId === null) this.wake();
-    if (this.#chores.tick() || hasEffects) this.requestTurn();
+    if (this.#housekeeping.tick() || hasEffects) this.requestTurn();
   }
 
   /** Returns how long to sleep when idle. A follower wakes early, so that a process pause starts no election. */
   #ticksToSleep(lateTicks: number): number {
-    if (!this.#chores.isIdle) return 1;
+    if (!this.#housekeeping.isIdle) return 1;
     const leads = this.#raft.leaderId === this.#context.raftOptions.id;
     return this.#raft.quietTicks + (leads ? 1 : -lateTicks);
   }
@@ -332,8 +337,8 @@ export class Node {
 
   /** Requests a turn with housekeeping. */
   wake(): void {
-    this.#chores.areDue = true;
-    this.#chores.worked();
+    this.#housekeeping.isDue = true;
+    this.#housekeeping.recordActivity();
     this.requestTurn();
   }
 
@@ -347,15 +352,15 @@ export class Node {
   readonly #beginTurn = (): void => {
     if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
     this.#isTurnRequested = false;
-    const { areDue, wereDone } = this.#chores;
-    this.#chores.areDue = this.#chores.wereDone = false;
-    if (this.#state === "running" && (areDue || wereDone)) this.maintenance.beforeTurn();
-    if (this.#state === "running") this.#turn(areDue);
+    const { isDue, ranLastTurn } = this.#housekeeping;
+    this.#housekeeping.isDue = this.#housekeeping.ranLastTurn = false;
+    if (this.#state === "running" && (isDue || ranLastTurn)) this.maintenance.beforeTurn();
+    if (this.#state === "running") this.#turn(isDue);
   };
 
-  #turn(areChoresDue: boolean): void {
+  #turn(isHousekeepingDue: boolean): void {
     // Request read indexes first, so that this batch contains their heartbeats.
-    this.#reads.ask();
+    this.#reads.requestReadIndex();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
     if (!this.#messenger.updatePeers(status)) return;
@@ -363,29 +368,33 @@ export class Node {
     if (batch.persist !== null) this.#persister.add(batch.persist);
     if (batch.install !== null) this.#install(batch.install);
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
-    const { isBehind } = this.maintenance.upkeep;
+    const { isBehind } = this.maintenance.storeMaintenance;
     const hasApplied = this.#applier.apply(
       batch.committed,
-      hasOutput && !this.#proposer.mustGiveUp,
+      hasOutput && !this.#proposer.mustFailPending,
       isBehind,
     );
     if (this.#state === "failed") return;
     this.#raft.applied(this.appliedIndex);
-    if (this.hasher.isProvenWrong())
+    if (this.hasher.differsFromMajority())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     const hasChanged = hasApplied || batch.install !== null || batch.events.length + batch.reads.length > 0;
-    if (hasChanged || batch.persist !== null) this.#chores.worked();
-    if (hasChanged || areChoresDue) this.#doChores(batch, status, hasApplied);
-    if (this.#raft.hasMore || (this.#applier.hasMore && !isBehind && this.#context.machine.awaited === null))
+    if (hasChanged || batch.persist !== null) this.#housekeeping.recordActivity();
+    if (hasChanged || isHousekeepingDue) this.#runHousekeeping(batch, status, hasApplied);
+    if (
+      this.#raft.hasMore ||
+      (this.#applier.hasMore && !isBehind && this.#context.machine.blockingValue === null)
+    )
       this.wake();
   }
 
-  #doChores(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
-    this.#chores.done();
+  #runHousekeeping(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
+    this.#housekeeping.done();
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     if (hasApplied) this.feed.update();
     for (const event of batch.events) this.#context.onEvent(event);
-    if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");
+    if (this.#proposer.mustFailPending)
+      this.#proposer.failPending("leadership was lost before it was committed");
     this.#reads.settle(batch.reads, status);
     this.#readBarrier.update(status);
     this.#transfers.update(status);
@@ -399,14 +408,14 @@ export class Node {
     this.maintenance.snapshotTaker.interrupt();
     this.hasher.cancel();
     this.#applier.clear();
-    this.maintenance.upkeep.retire();
+    this.maintenance.storeMaintenance.retire();
     this.#context.machine.restore(state);
     this.feed.installed();
-    this.maintenance.valueRepair.followStore();
+    this.maintenance.valueRepair.attachToStore();
   }
 
   /** Notifies all components of an applied entry. Returns false if no later entry may be applied. */
-  #applied(entry: Entry, applied: AppliedCommand | null): boolean {
+  #onEntryApplied(entry: Entry, applied: AppliedCommand | null): boolean {
     const { index, term, payload } = entry;
     this.feed.applied(entry, applied?.command ?? null);
     if (applied === null) {
@@ -426,8 +435,9 @@ export class Node {
         command.kind === "auth" || command.kind === "clusterInfo" || command.kind === "compact";
       if (isObserved && result.kind === "applied")
         for (const each of this.#observers) each.changed?.(entry, command);
-      if (command.kind === "standby") this.maintenance.valueRepair.followStore();
-      if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
+      if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
+      if (command.kind === "clusterInfo" && this.#versionCheck.stopIfUnsupported(this.clusterVersion))
+        return false;
     }
     this.maintenance.snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
     this.hasher.applied(index);
@@ -447,7 +457,7 @@ export class Node {
     this.#input((raft) => raft.setDiskFull(isFull));
     this.wake();
     if (isFull) {
-      this.#proposer.giveUp("the disk is full");
+      this.#proposer.failPending("the disk is full");
       this.maintenance.snapshotTaker.diskFull();
     }
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
@@ -475,7 +485,7 @@ export class Node {
     Promise.all([this.maintenance.stop(), this.#messenger.stop()]).catch((error: unknown) =>
       this.#fail(error),
     );
-    this.#proposer.giveUp(why);
+    this.#proposer.failPending(why);
     this.#reads.stop();
     this.#transfers.cancel();
     this.#readBarrier.halt();

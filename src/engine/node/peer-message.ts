@@ -4,7 +4,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import type { Revision } from "../kv/key-version.ts";
-import type { ValueName } from "../kv/damaged-values.ts";
+import type { ValueIdentity } from "../kv/damaged-values.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type {
   AppendEntries,
@@ -15,7 +15,7 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../raft/message.ts";
-import type { Asker } from "../raft/reads.ts";
+import type { ReadRequester } from "../raft/reads.ts";
 import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 
 /** The chunk limit for format 4 snapshots and backups. Release 0.1 rejects larger chunks. */
@@ -52,7 +52,7 @@ export interface SnapshotChunkReply {
 export interface ReadIndex {
   readonly kind: "readIndex";
   /** Set by a follower that asks for reads which began before this request. Release 0.1 leaves it out. */
-  readonly asker?: Asker;
+  readonly asker?: ReadRequester;
   /** The run id of the leader process whose history the sender has accepted. */
   readonly runId?: number | undefined;
 }
@@ -87,7 +87,7 @@ export interface HashStateReply {
 /** Asks any member for copies of damaged values (repair/value-repair.ts). Earlier releases do not answer. */
 export interface FetchValues {
   readonly kind: "fetchValues";
-  readonly values: readonly ValueName[];
+  readonly values: readonly ValueIdentity[];
 }
 
 export interface FetchValuesReply {

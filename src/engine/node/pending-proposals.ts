@@ -1,16 +1,16 @@
 import { assert } from "../../base/assert.ts";
-import type { CommandResult } from "../kv/state-machine.ts";
+import type { ApplyResult } from "../kv/state-machine.ts";
 import type { ChangeRefusal } from "../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
-import type { Unsupported } from "../kv/commands/proposal.ts";
+import type { UnsupportedCommand } from "../kv/commands/proposal.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type CommandOutcome = AcceptedOutcome | ProposalRefusal | Unsupported;
+export type CommandOutcome = AcceptedOutcome | ProposalRefusal | UnsupportedCommand;
 
 export type AcceptedOutcome =
   /** The write is committed and applied on this server, possibly by an earlier attempt of the same request. */
-  { readonly kind: "done"; readonly result: CommandResult } | Unknown;
+  { readonly kind: "done"; readonly result: ApplyResult } | UnknownOutcome;
 
 export type ProposalRefusal =
   | Exclude<ProposeResult, { readonly kind: "accepted" }>
@@ -18,17 +18,17 @@ export type ProposalRefusal =
   | { readonly kind: "stopping" };
 
 /** The outcome of a configuration change. In all cases but "done" and "unknown", nothing was changed. */
-export type ChangeOutcome =
+export type ConfigurationChangeOutcome =
   /** The change is committed. */
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: ChangeRefusal }
   | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "diskFull" }
   | { readonly kind: "stopping" }
-  | Unknown;
+  | UnknownOutcome;
 
 /** The entry is in a log. It may be committed later, or never. */
-interface Unknown {
+interface UnknownOutcome {
   readonly kind: "unknown";
   readonly why: string;
 }
@@ -37,7 +37,7 @@ interface PendingProposal<R> {
   readonly index: LogIndex;
   readonly term: Term;
   readonly bytes: number;
-  readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | Unknown) => void;
+  readonly settle: (outcome: { readonly kind: "done"; readonly result: R } | UnknownOutcome) => void;
 }
 
 /** The callers whose entries are in this leader's log, and not applied yet. `R` is the result of applying an entry. */

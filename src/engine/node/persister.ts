@@ -2,7 +2,7 @@ import type { Batch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
 import type { Storage } from "../storage/storage.ts";
 
-type Group = NonNullable<Batch["persist"]>;
+type WriteGroup = NonNullable<Batch["persist"]>;
 
 /**
  * Writes the core's groups to the storage in order, with one storage call at a time. Groups that come while the disk is busy
@@ -12,7 +12,7 @@ export class Persister {
   readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
-  #waiting: Group[] = [];
+  #waiting: WriteGroup[] = [];
   /** Resolves when the present call of the storage has ended. */
   #running: Promise<void> | null = null;
   #hasFailed = false;
@@ -35,7 +35,7 @@ export class Persister {
     return this.#running !== null;
   }
 
-  add(group: Group): void {
+  add(group: WriteGroup): void {
     if (this.#hasFailed) return;
     if (this.#running === null) this.#write(group);
     else this.#waiting.push(group);
@@ -46,7 +46,7 @@ export class Persister {
     while (this.#running !== null) await this.#running;
   }
 
-  #write(group: Group): void {
+  #write(group: WriteGroup): void {
     this.#running = this.#storage.persist(group).then(() => this.#written(group.sequence), this.#fail);
   }
 
@@ -67,7 +67,7 @@ export class Persister {
 }
 
 /** Merges write groups. Only the last hard state is kept, because a later term or vote supersedes earlier ones. */
-function merge(groups: readonly Group[]): Group {
+function merge(groups: readonly WriteGroup[]): WriteGroup {
   const sequence = groups.at(-1)?.sequence ?? 0;
   const hardState = groups.findLast((group) => group.hardState !== null)?.hardState ?? null;
   return { sequence, hardState, writes: joinAppends(groups.flatMap((group) => group.writes)) };

@@ -12,11 +12,11 @@
  * It also decides how large a message may be. No write of a batch is acknowledged before all have arrived, so large batches are only
  * for a link that has just shown high bandwidth.
  */
-import { WIDE_FACTOR } from "../raft/options.ts";
+import { LARGE_BATCH_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
 /** A peer counts as near if a round trip takes at most this long. */
-const QUICK_MS = 5;
+const NEAR_ROUND_TRIP_MS = 5;
 /** How long a member counts as near after a quick reply. */
 const NEAR_MS = 500;
 
@@ -24,10 +24,10 @@ const NEAR_MS = 500;
  * The minimum interval between appends to a near peer that the quorum does not need. If another peer stalls, writes
  * take up to this much longer.
  */
-const REST_MS = 5;
+const LAZY_APPEND_INTERVAL_MS = 5;
 
 /** A link that delivers a large batch within this time counts as high-bandwidth for the same duration. */
-const WIDE_MS = 250;
+const BANDWIDTH_WINDOW_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;
 const MIN_INTERVAL_MS = 1;
@@ -45,13 +45,13 @@ export class Pipeline {
   #nearUntilMs = -Infinity;
   #intervalMs = MIN_INTERVAL_MS;
   #sentAtMs = -Infinity;
-  #restsUntilMs = -Infinity;
+  #throttledUntilMs = -Infinity;
   #hasTimer = false;
-  readonly #wideBytes: number;
+  readonly #largeBatchBytes: number;
   /** The bytes acknowledged since `#countedFromMs`. */
   #countedBytes = 0;
   #countedFromMs = -Infinity;
-  #wideUntilMs = -Infinity;
+  #highBandwidthUntilMs = -Infinity;
 
   /** `roundTrips` is the number of round trips that a reply needs. `batchBytes` is the normal message size limit. */
   constructor(
@@ -60,17 +60,17 @@ export class Pipeline {
     roundTrips = 1,
     batchBytes = Infinity,
   ) {
-    this.#wideBytes = WIDE_FACTOR * batchBytes;
+    this.#largeBatchBytes = LARGE_BATCH_FACTOR * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
-    this.#quickMs = roundTrips * QUICK_MS;
+    this.#quickMs = roundTrips * NEAR_ROUND_TRIP_MS;
   }
 
   /** Records a message. Returns the function to call, once, when it has an outcome. */
   sent(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
     this.#sentAtMs = sentAtMs;
-    if (bytes > 0) this.#restsUntilMs = sentAtMs + REST_MS;
+    if (bytes > 0) this.#throttledUntilMs = sentAtMs + LAZY_APPEND_INTERVAL_MS;
     this.#messages += 1;
     this.#bytes += bytes;
     return (isAnswered) => {
@@ -78,23 +78,24 @@ export class Pipeline {
       this.#bytes -= bytes;
       if (!isAnswered) return;
       const nowMs = this.#clock.nowMs();
-      this.#count(bytes, sentAtMs, nowMs);
+      this.#measureBandwidth(bytes, sentAtMs, nowMs);
       if (nowMs - sentAtMs <= this.#quickMs) this.#nearUntilMs = nowMs + NEAR_MS;
       this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
     };
   }
 
-  /** Whether a message may have WIDE_FACTOR times its usual bytes. */
-  get isWide(): boolean {
-    return this.#clock.nowMs() < this.#wideUntilMs;
+  /** Whether a message may have LARGE_BATCH_FACTOR times its usual bytes. */
+  get hasHighBandwidth(): boolean {
+    return this.#clock.nowMs() < this.#highBandwidthUntilMs;
   }
 
-  #count(bytes: number, sentAtMs: number, nowMs: number): void {
+  #measureBandwidth(bytes: number, sentAtMs: number, nowMs: number): void {
     // A message that took longer than the measuring window is no evidence of high bandwidth.
-    if (nowMs - sentAtMs > WIDE_MS) return;
-    if (nowMs - this.#countedFromMs > WIDE_MS) [this.#countedBytes, this.#countedFromMs] = [0, nowMs];
+    if (nowMs - sentAtMs > BANDWIDTH_WINDOW_MS) return;
+    if (nowMs - this.#countedFromMs > BANDWIDTH_WINDOW_MS)
+      [this.#countedBytes, this.#countedFromMs] = [0, nowMs];
     this.#countedBytes += bytes;
-    if (this.#countedBytes >= this.#wideBytes) this.#wideUntilMs = nowMs + WIDE_MS;
+    if (this.#countedBytes >= this.#largeBatchBytes) this.#highBandwidthUntilMs = nowMs + BANDWIDTH_WINDOW_MS;
   }
 
   /** Returns whether to pipeline another message now. If it is merely too early, schedules a call of `wake`. */
@@ -107,9 +108,9 @@ export class Pipeline {
   }
 
   /** Returns whether a near peer was sent data too recently for another optional message. If so, schedules `wake`. */
-  isResting(): boolean {
+  isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();
-    return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#restsUntilMs, nowMs);
+    return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#throttledUntilMs, nowMs);
   }
 
   #waitsUntil(dueMs: number, nowMs: number): boolean {

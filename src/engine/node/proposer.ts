@@ -1,6 +1,6 @@
 /** Appends commands and membership changes to a leader's log, and answers their callers when the outcome is known. */
 import { withTime } from "../kv/commands/command-codec.ts";
-import type { CommandResult } from "../kv/state-machine.ts";
+import type { ApplyResult } from "../kv/state-machine.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { LogIndex, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft } from "../raft/raft.ts";
@@ -9,7 +9,7 @@ import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import {
   PendingProposals,
-  type ChangeOutcome,
+  type ConfigurationChangeOutcome,
   type ProposalRefusal,
   type AcceptedOutcome,
 } from "./pending-proposals.ts";
@@ -23,7 +23,7 @@ export class Proposer {
   readonly #raft: Raft;
   readonly #admission: DiskAdmission;
   readonly #time: TimeOfDay;
-  readonly #writes: PendingProposals<CommandResult>;
+  readonly #writes: PendingProposals<ApplyResult>;
   readonly #changes = new PendingProposals<null>(Infinity, Infinity);
   /** The last change of users or roles that this server has proposed. */
   #rightsChange = ORIGIN;
@@ -37,7 +37,7 @@ export class Proposer {
   }
 
   /** The writes of clients. */
-  get writes(): Pick<PendingProposals<CommandResult>, "count" | "unknownCount" | "hasOverdue"> {
+  get writes(): Pick<PendingProposals<ApplyResult>, "count" | "unknownCount" | "hasOverdue"> {
     return this.#writes;
   }
 
@@ -67,7 +67,7 @@ export class Proposer {
       : (noopIndex ?? 0);
   }
 
-  changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome> {
+  changeConfiguration(change: ConfigurationChange): Promise<ConfigurationChangeOutcome> {
     const changed = this.#raft.changeConfiguration(change);
     if (changed.kind !== "accepted") return Promise.resolve(changed);
     const { index, term } = changed;
@@ -87,17 +87,17 @@ export class Proposer {
   }
 
   /** Answers the proposer of an applied entry. `result` is null for an entry without a command. */
-  applied(index: LogIndex, term: Term, result: CommandResult | null): void {
+  applied(index: LogIndex, term: Term, result: ApplyResult | null): void {
     if (result === null) this.#changes.applied(index, term, null);
     else this.#writes.applied(index, term, result);
   }
 
   /** Whether pending proposals must be failed, because this server is no longer the leader. */
-  get mustGiveUp(): boolean {
+  get mustFailPending(): boolean {
     return this.#writes.count + this.#changes.count > 0 && this.#raft.status().role !== "leader";
   }
 
-  giveUp(why: string): void {
+  failPending(why: string): void {
     this.#writes.giveUp(why);
     this.#changes.giveUp(why);
   }

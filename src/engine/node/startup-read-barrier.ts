@@ -13,7 +13,7 @@ import type { LogIndex } from "../raft/entry.ts";
 import type { RaftOptions } from "../raft/options.ts";
 import { Raft, type RaftStatus } from "../raft/raft.ts";
 import { ORIGIN } from "../raft/snapshot-position.ts";
-import type { Recovered } from "../storage/storage.ts";
+import type { RecoveredStorage } from "../storage/storage.ts";
 import type { Timer } from "../../base/clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
@@ -29,7 +29,7 @@ export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
   /** The highest index that may have been served before, according to the files. Infinity if they do not tell. */
-  readonly #boundOfFiles: LogIndex;
+  readonly #servedBoundOnDisk: LogIndex;
   readonly #commitIndexAtStart: LogIndex;
   readonly #replayed = Promise.withResolvers<void>();
   #isReplaying = true;
@@ -41,19 +41,19 @@ export class StartupReadBarrier {
   #hinting = Promise.resolve();
   #isHalted = false;
 
-  constructor(context: NodeContext, reads: LinearizableReads, { committed }: Recovered) {
+  constructor(context: NodeContext, reads: LinearizableReads, { committed }: RecoveredStorage) {
     const status = context.raft.status();
     this.#context = context;
     this.#reads = reads;
     this.#commitIndexAtStart = status.commitIndex;
     this.#hintedIndex = status.commitIndex;
-    if (committed?.coversServed === true) this.#boundOfFiles = committed.index;
-    else this.#boundOfFiles = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
+    if (committed?.coversServed === true) this.#servedBoundOnDisk = committed.index;
+    else this.#servedBoundOnDisk = isOnlyVoter(status) ? status.lastLogIndex : Infinity;
   }
 
   /** Whether this server has caught up with everything it may have served before. It never reverts to false. */
   get hasResumed(): boolean {
-    return this.#context.machine.appliedIndex >= this.#bound;
+    return this.#context.machine.appliedIndex >= this.#servedIndexBound;
   }
 
   /** Resolves when everything is applied that was known to be committed at the start, or when the node halts. */
@@ -65,11 +65,14 @@ export class StartupReadBarrier {
   update(status: RaftStatus): void {
     const { machine } = this.#context;
     // Also stop waiting if a damaged value blocks the replay: members must open their ports to repair each other.
-    if (this.#isReplaying && (machine.appliedIndex >= this.#commitIndexAtStart || machine.awaited !== null)) {
+    if (
+      this.#isReplaying &&
+      (machine.appliedIndex >= this.#commitIndexAtStart || machine.blockingValue !== null)
+    ) {
       this.#isReplaying = false;
       this.#replayed.resolve();
     }
-    if (this.#boundOfFiles === Infinity && !this.hasResumed && status.leaderId !== null)
+    if (this.#servedBoundOnDisk === Infinity && !this.hasResumed && status.leaderId !== null)
       this.#requestReadIndex();
     this.#planHint(status);
   }
@@ -90,13 +93,17 @@ export class StartupReadBarrier {
     const { machine, raft } = this.#context;
     await this.#hinting;
     // After an earlier crash, the saved index covers everything served only if this run has caught up.
-    const coversServed = this.#bound <= raft.status().commitIndex;
-    const index = Math.max(machine.appliedIndex, this.#hintedIndex, coversServed ? this.#bound : 0);
+    const coversServed = this.#servedIndexBound <= raft.status().commitIndex;
+    const index = Math.max(
+      machine.appliedIndex,
+      this.#hintedIndex,
+      coversServed ? this.#servedIndexBound : 0,
+    );
     await this.#save(index, coversServed);
   }
 
-  get #bound(): LogIndex {
-    return Math.min(this.#boundOfFiles, this.#reads.lowestReadIndex);
+  get #servedIndexBound(): LogIndex {
+    return Math.min(this.#servedBoundOnDisk, this.#reads.lowestReadIndex);
   }
 
   #requestReadIndex(): void {
@@ -142,7 +149,7 @@ function isOnlyVoter({ id, abstains, configuration, configurationIndex, commitIn
 }
 
 /** Creates the Raft core from the state recovered from disk. */
-export function recoveredRaft(options: RaftOptions, recovered: Recovered): Raft {
+export function recoveredRaft(options: RaftOptions, recovered: RecoveredStorage): Raft {
   const { identity, hardState, log, snapshot } = recovered;
   return new Raft(options, {
     hardState,

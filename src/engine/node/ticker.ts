@@ -68,7 +68,7 @@ export class Ticker {
   }
 
   /** Reschedules the timer, after the result of `ticksToSleep` may have changed. */
-  plan(): void {
+  reschedule(): void {
     if (this.#timer !== null) this.#setTimer();
   }
 
@@ -86,7 +86,7 @@ export class Ticker {
 
   readonly #fire = (): void => {
     this.#count();
-    this.plan();
+    this.reschedule();
   };
 
   #count(): void {

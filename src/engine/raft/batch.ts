@@ -53,7 +53,7 @@ export interface OutgoingReply {
 /** Identifies a read. Chosen by the driver. */
 export type ReadId = number;
 
-export interface ReadOutcome {
+export interface ReadIndexOutcome {
   readonly read: ReadId;
   /**
    * Any server that has applied the log up to here may answer the read (dissertation §6.4). null: leadership was lost
@@ -92,7 +92,7 @@ export interface Batch {
   /** The snapshot that replaces the state, or null. The driver has it: it came with an InstallSnapshot request. */
   readonly install: SnapshotPosition | null;
   /** The outcomes of calls of Raft.read, one for each. */
-  readonly reads: readonly ReadOutcome[];
+  readonly reads: readonly ReadIndexOutcome[];
   /** The newly committed entries, contiguous with those of earlier batches. */
   readonly committed: readonly Entry[];
   /** Entries to read from the disk, at any time. Each fetch needs one call of Raft.fetched. */

@@ -31,7 +31,7 @@ export function tickElection(state: RaftState): boolean {
   if (state.role.kind === "candidate" && !state.role.announced) return false;
   state.electionElapsedTicks += 1;
   if (!state.electionTimedOut) return tickEarlyElection(state);
-  stand(state);
+  campaign(state);
   return true;
 }
 
@@ -40,14 +40,14 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
   if (state.role.kind !== "follower" || state.leaderId !== id || state.currentTerm !== term) return;
   state.events.push({ kind: "leaderGone", term, leaderId: id });
   beginEarlyElection(state);
-  stand(state);
+  campaign(state);
 }
 
 /** Starts an election at once, unless there is a leader. Peers reconnect simultaneously, so early-election ordering applies. */
 export function handleMemberReturned(state: RaftState): void {
   if (state.leaderId !== null || state.role.kind === "candidate") return;
   beginEarlyElection(state);
-  stand(state);
+  campaign(state);
 }
 
 /** Retries an early election. A pre-candidate asks at every tick, because peers may notice the leader's crash later. */
@@ -60,14 +60,14 @@ function tickEarlyElection(state: RaftState): boolean {
     return true;
   }
   if (state.nowTick < earlyElection.retryTick) return false;
-  stand(state);
+  campaign(state);
   return true;
 }
 
-function stand(state: RaftState): void {
+function campaign(state: RaftState): void {
   if (state.isGivingWay) return forgetLeader(state);
   // A candidate has to save its term and vote, for which a full disk has no space.
-  if (state.abstains || state.diskFull || !mayStand(state)) forgetLeader(state);
+  if (state.abstains || state.diskFull || !mayCampaign(state)) forgetLeader(state);
   else becomePreCandidate(state);
 }
 
@@ -76,7 +76,7 @@ function stand(state: RaftState): void {
  * yet. Example: leader 0 of {0,1} appends its own removal and crashes before server 1 has the entry. Server 0 has the
  * longer log, so only it can be elected, with the vote of server 1 (dissertation §4.2.2, figure 4.6).
  */
-function mayStand({ id, isVoter, configurations, commitIndex }: RaftState): boolean {
+function mayCampaign({ id, isVoter, configurations, commitIndex }: RaftState): boolean {
   const { latestIndex } = configurations;
   if (isVoter || latestIndex <= commitIndex) return isVoter;
   return memberOf(configurations.at(latestIndex - 1), id)?.voter === true;
@@ -138,11 +138,11 @@ function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boole
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
-    if (timeoutLeadMs(state, request) > 0 && precedes(state, request)) overtake(state);
+    if (timeoutLeadMs(state, request) > 0 && precedes(state, request)) preemptRival(state);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
     state.replies.push({ rpc, reply });
-    if (state.earlyElection !== null) meetRival(state, request, reply.voteGranted);
+    if (state.earlyElection !== null) resolveRivalPreVote(state, request, reply.voteGranted);
     return;
   }
   if (request.term > state.currentTerm) state.stepDown(request.term, "higherTerm");
@@ -159,23 +159,23 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
  * Starts an early election against a rival that has asked first despite its longer timeout, as after a restart of the other members.
  * This happens once in a term, because the rival may be the only server that reaches a majority.
  */
-function overtake(state: RaftState): void {
+function preemptRival(state: RaftState): void {
   if (hasLiveLeader(state)) return;
-  if (state.earlyElection !== null || state.overtookInTerm === state.currentTerm) return;
-  state.overtookInTerm = state.currentTerm;
+  if (state.earlyElection !== null || state.preemptedInTerm === state.currentTerm) return;
+  state.preemptedInTerm = state.currentTerm;
   beginEarlyElection(state);
   if (state.role.kind === "candidate") awaitVotes(state);
-  else stand(state);
+  else campaign(state);
 }
 
 /** In an early election, withdraws in favour of a rival that got this server's pre-vote, or asks a lower-ranked rival again. */
-function meetRival(state: RaftState, rival: RequestVote, isGranted: boolean): void {
-  const isStanding = state.role.kind === "preCandidate";
+function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: boolean): void {
+  const isCampaigning = state.role.kind === "preCandidate";
   if (isGranted) {
     awaitRival(state);
-    if (isStanding) state.role = { kind: "follower", leaderId: null };
+    if (isCampaigning) state.role = { kind: "follower", leaderId: null };
   } else if (
-    isStanding &&
+    isCampaigning &&
     precedes(state, rival) &&
     state.configurations.voters.includes(rival.candidateId)
   ) {
@@ -243,7 +243,7 @@ export function handleTimeoutNow(state: RaftState, rpc: RpcId, request: TimeoutN
   if (term > state.currentTerm) state.stepDown(term, "higherTerm");
   const isFromLeader =
     term === state.currentTerm && state.role.kind === "follower" && state.leaderId === leaderId;
-  const success = isFromLeader && !state.diskFull && !state.abstains && mayStand(state);
+  const success = isFromLeader && !state.diskFull && !state.abstains && mayCampaign(state);
   state.replyWhenDurable(rpc, { kind: "timeoutNowReply", term: state.currentTerm, success });
   if (success) becomeCandidate(state);
 }

@@ -5,10 +5,10 @@
 import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-writer.ts";
-import { counter, invalid } from "../../base/received.ts";
+import { checkedCounter, invalid } from "../../base/received.ts";
 import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
-import { part } from "../../base/part.ts";
+import { sliceOrCopy } from "../../base/part.ts";
 
 /** Protobuf field numbers. */
 const TERM = 1;
@@ -70,12 +70,16 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
     else if (tag === bytesTag(MEMBERS)) (members ??= []).push(decodeMember(cursor.view()));
     else cursor.skip(tag & 7);
   }
-  counter("entry term", term);
+  checkedCounter("entry term", term);
   if (kind === NOOP) return { index, term, payload: { kind: "noop" } };
   if (kind === CONFIGURATION) {
-    return { index, term, payload: { kind: "configuration", configuration: checked(members ?? []) } };
+    return {
+      index,
+      term,
+      payload: { kind: "configuration", configuration: validateConfiguration(members ?? []) },
+    };
   }
-  return { index, term, payload: { kind: "command", command: part(bytes, commandStart, end) } };
+  return { index, term, payload: { kind: "command", command: sliceOrCopy(bytes, commandStart, end) } };
 }
 
 function encodeMember({ id, address, voter, incarnation = 0 }: Member): Buffer {
@@ -97,16 +101,17 @@ function decodeMember(bytes: Buffer): Member {
     if (tag === integerTag(MEMBER_ID)) id = cursor.integer();
     else if (tag === bytesTag(MEMBER_ADDRESS)) address = cursor.text();
     else if (tag === integerTag(MEMBER_VOTER)) voter = cursor.integer() !== 0;
-    else if (tag === integerTag(MEMBER_INCARNATION)) incarnation = counter("incarnation", cursor.integer());
+    else if (tag === integerTag(MEMBER_INCARNATION))
+      incarnation = checkedCounter("incarnation", cursor.integer());
     else cursor.skip(tag & 7);
   }
   return { id, address, voter, ...incarnationField(incarnation) };
 }
 
-function checked(configuration: Configuration): Configuration {
+function validateConfiguration(configuration: Configuration): Configuration {
   if (!configuration.some(({ voter }) => voter)) throw invalid("a configuration has no voters");
   for (const [position, { id, address }] of configuration.entries()) {
-    counter("member id", id);
+    checkedCounter("member id", id);
     const before = configuration[position - 1];
     if (before !== undefined && before.id >= id)
       throw invalid("the ids in a configuration are not ascending");

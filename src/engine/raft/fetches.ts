@@ -64,7 +64,7 @@ export function fetchFor(
 }
 
 /** Replays committed entries from disk after a restart. To bound memory, each batch is fetched after the last one is applied. */
-export class Replay {
+export class LogReplay {
   #pending: Fetch | null = null;
   #entries: readonly Entry[] = [];
 

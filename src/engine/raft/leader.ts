@@ -8,12 +8,12 @@ import { leadingEntries, type LogIndex, type MemberId } from "./entry.ts";
 import { fetchFor } from "./fetches.ts";
 import type { Links } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
-import { WIDE_FACTOR } from "./options.ts";
+import { LARGE_BATCH_FACTOR } from "./options.ts";
 import { Progress } from "./progress.ts";
 import { majority, reachedByMajority } from "./quorum.ts";
 import { quickestVoters, reachesMajority } from "./reachability.ts";
 import { ReadRounds } from "./read-rounds.ts";
-import type { Leader } from "./role.ts";
+import type { LeaderRole } from "./role.ts";
 import { needsSnapshot, recordMatch, sendSnapshot } from "./snapshots.ts";
 import type { RaftState } from "./state.ts";
 import { tickTransfer } from "./transfer.ts";
@@ -35,7 +35,7 @@ export function becomeLeader(state: RaftState): void {
   state.append({ kind: "noop" });
 }
 
-export function tickLeader(state: RaftState, leader: Leader): void {
+export function tickLeader(state: RaftState, leader: LeaderRole): void {
   // Without this, a leader that is cut off would keep its clients waiting (dissertation §6.2).
   if (!reachesMajority(state, leader)) {
     state.stepDown(state.currentTerm, "noQuorum");
@@ -50,7 +50,7 @@ export function tickLeader(state: RaftState, leader: Leader): void {
 }
 
 /** Returns whether every follower has the whole log and knows that it is committed, and no read or transfer is pending. */
-export function isAtRest({ log, commitIndex }: RaftState, leader: Leader): boolean {
+export function isLeaderIdle({ log, commitIndex }: RaftState, leader: LeaderRole): boolean {
   if (leader.transfer !== null || leader.reads.awaitReplies || leader.reads.needNewRound) return false;
   for (const { state, matchIndex, sentCommit } of leader.progress.values())
     if (state !== "replicate" || matchIndex < log.lastIndex || sentCommit < log.lastIndex) return false;
@@ -58,7 +58,7 @@ export function isAtRest({ log, commitIndex }: RaftState, leader: Leader): boole
 }
 
 /** Sends a heartbeat to every follower. */
-export function sendHeartbeats(state: RaftState, leader: Leader): void {
+export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
   leader.heartbeatElapsedTicks = 0;
   leader.reads.begin();
   if (leader.transfer !== null) leader.transfer.isDue = true;
@@ -69,21 +69,21 @@ export function sendHeartbeats(state: RaftState, leader: Leader): void {
 }
 
 /** Returns the followers that a read round contacts: the fastest ones that form a majority with this leader. */
-export function readRoundVoters(state: RaftState, leader: Leader): ReturnType<typeof quickestVoters> {
+export function readRoundVoters(state: RaftState, leader: LeaderRole): ReturnType<typeof quickestVoters> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
   return quickestVoters(state, leader).slice(0, count);
 }
 
 /** Begins a read round: asks voters whether this server still leads. */
-export function sendReadRound(state: RaftState, leader: Leader): void {
+export function sendReadRound(state: RaftState, leader: LeaderRole): void {
   for (const [voter, progress] of readRoundVoters(state, leader)) {
     sendAppendEntries(state, voter, progress, heartbeat(state, leader, progress));
   }
 }
 
 /** Returns an AppendEntries without entries, after an entry that is known to match, so that the follower accepts it. */
-function heartbeat(state: RaftState, leader: Leader, progress: Progress): AppendEntries {
+function heartbeat(state: RaftState, leader: LeaderRole, progress: Progress): AppendEntries {
   return appendEntries(state, leader, heartbeatIndex(state, progress), 0);
 }
 
@@ -95,7 +95,7 @@ function heartbeatIndex(state: RaftState, { matchIndex }: Progress): LogIndex {
 /** Returns an AppendEntries with at most `maxEntries` entries after `prevLogIndex`. */
 function appendEntries(
   state: RaftState,
-  leader: Leader,
+  leader: LeaderRole,
   prevLogIndex: LogIndex,
   maxEntries: number,
   maxBytes = 0,
@@ -133,7 +133,11 @@ function lastIndexOf(request: AppendEntries): LogIndex {
  * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
  * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
  */
-export function replicate(state: RaftState, leader: Leader, { due, wide, rests }: Links): void {
+export function replicate(
+  state: RaftState,
+  leader: LeaderRole,
+  { due, highBandwidth, isThrottled }: Links,
+): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
   const resting: MemberId[] = [];
@@ -145,7 +149,7 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
         sendSnapshot(state, peer, progress);
         break;
       }
-      const maxBytes = wide.includes(peer) ? WIDE_FACTOR * maxBatchBytes : maxBatchBytes;
+      const maxBytes = highBandwidth.includes(peer) ? LARGE_BATCH_FACTOR * maxBatchBytes : maxBatchBytes;
       if (progress.nextIndex < state.log.windowStart) {
         fetchFor(state, peer, progress, maxBytes);
         break;
@@ -156,7 +160,12 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
       const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
       if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
-      if (pipelinesOnlyFullBatches && !isFull && isSpare(state, leader, peer, resting) && rests(peer)) {
+      if (
+        pipelinesOnlyFullBatches &&
+        !isFull &&
+        canDelayReplication(state, leader, peer, resting) &&
+        isThrottled(peer)
+      ) {
         resting.push(peer);
         break;
       }
@@ -224,7 +233,12 @@ export function sendFetched(
  * commit. A voter with a longer election timeout does not count: it is the less preferred leader, but would win with
  * its longer log.
  */
-function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: readonly MemberId[]): boolean {
+function canDelayReplication(
+  state: RaftState,
+  leader: LeaderRole,
+  peer: MemberId,
+  resting: readonly MemberId[],
+): boolean {
   const own = defined(leader.progress.get(peer), "a follower has a progress");
   if (own.state !== "replicate" || own.isWatched || own.awaitedIndex >= own.nextIndex) return false;
   const { voters } = state.configurations;
@@ -241,7 +255,7 @@ function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: read
  * Returns whether the leader can delay writing new entries. Until they are sent to a voter, an fsync could not commit
  * them. Writing them when they are sent batches them into one fsync, in parallel with the voter's.
  */
-export function mayDelayWrite(state: RaftState, leader: Leader): boolean {
+export function mayDelayWrite(state: RaftState, leader: LeaderRole): boolean {
   const first = state.durability.firstCollectedIndex;
   if (first === null || state.options.pipelinesOnlyFullBatches !== true) return false;
   let isAwaited = false;

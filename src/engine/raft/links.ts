@@ -5,9 +5,9 @@ export interface Links {
   /** Followers with high latency that should get another message now, even beyond the in-flight limit. */
   readonly due: readonly MemberId[];
   /** Followers on high-bandwidth links, which get larger batches. */
-  readonly wide: readonly MemberId[];
+  readonly highBandwidth: readonly MemberId[];
   /** Returns whether to delay entries that no commit depends on, to batch them. If so, the driver schedules another turn. */
-  readonly rests: (follower: MemberId) => boolean;
+  readonly isThrottled: (follower: MemberId) => boolean;
 }
 
-export const PLAIN_LINKS: Links = { due: [], wide: [], rests: () => false };
+export const DEFAULT_LINKS: Links = { due: [], highBandwidth: [], isThrottled: () => false };

@@ -23,7 +23,7 @@ import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
 import { hasMajority } from "./quorum.ts";
 import { isHeldByMajority, isReachable, reachesMajority } from "./reachability.ts";
-import type { Leader } from "./role.ts";
+import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 /** "accepted" means in effect. The change is final when its entry comes back in `committed`. */
@@ -38,9 +38,9 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
   if (state.diskFull) return { kind: "diskFull" };
-  const why = refusalOfAny(state, leader) ?? refusalOf(state, leader, change);
+  const why = generalRefusal(state, leader) ?? refusalOf(state, leader, change);
   if (why !== null) return { kind: "refused", why };
-  const configuration = changed(state.configurations.latest, change, state.log.lastIndex + 1);
+  const configuration = applyChange(state.configurations.latest, change, state.log.lastIndex + 1);
   const voters = votersOf(configuration);
   if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
   if ((change.kind === "move" || change.kind === "reincarnate") && !commitsWithout(state, leader, change.id))
@@ -56,20 +56,23 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
  * Returns whether the leader reaches a majority without calling server `id`. A new address is used at once. If it were wrong, and
  * the majority depended on it, no change could correct it.
  */
-function commitsWithout(state: RaftState, { progress }: Leader, id: MemberId): boolean {
+function commitsWithout(state: RaftState, { progress }: LeaderRole, id: MemberId): boolean {
   const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));
   return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
 }
 
 /** Returns why no change at all is possible now, or null. */
-function refusalOfAny({ commitIndex, configurations }: RaftState, leader: Leader): ChangeRefusal | null {
+function generalRefusal(
+  { commitIndex, configurations }: RaftState,
+  leader: LeaderRole,
+): ChangeRefusal | null {
   if (commitIndex < leader.noopIndex) return "notReady";
   if (configurations.latestIndex > commitIndex) return "inProgress";
   return leader.transfer === null ? null : "transferring";
 }
 
 /** Returns why this change is not possible, or null. */
-function refusalOf(state: RaftState, leader: Leader, change: ConfigurationChange): ChangeRefusal | null {
+function refusalOf(state: RaftState, leader: LeaderRole, change: ConfigurationChange): ChangeRefusal | null {
   const { latest, voters } = state.configurations;
   const member = memberOf(latest, change.id);
   switch (change.kind) {
@@ -105,7 +108,11 @@ function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
   return progress.catchUp.isWithin(state.options.electionTimeoutMinTicks, state.nowTick);
 }
 
-function changed(configuration: Configuration, change: ConfigurationChange, index: LogIndex): Configuration {
+function applyChange(
+  configuration: Configuration,
+  change: ConfigurationChange,
+  index: LogIndex,
+): Configuration {
   const { id } = change;
   switch (change.kind) {
     case "add":
@@ -129,7 +136,7 @@ function changed(configuration: Configuration, change: ConfigurationChange, inde
 }
 
 /** Keeps one Progress for every other member. A new member counts as unreachable until it replies. */
-function trackMembers(state: RaftState, { progress }: Leader): void {
+function trackMembers(state: RaftState, { progress }: LeaderRole): void {
   const { peers } = state;
   for (const peer of progress.keys()) if (!peers.includes(peer)) progress.delete(peer);
   for (const peer of peers) {

@@ -28,13 +28,13 @@ export interface LogHistory {
   readonly outvoted?: number | undefined;
 }
 
-interface Addressed {
+interface DriverFields {
   /** The receiver's incarnation in the sender's configuration. Added and read by the drivers (node/messenger.ts). */
   readonly toIncarnation?: number | undefined;
   readonly history?: LogHistory | undefined;
 }
 
-export interface RequestVote extends Addressed {
+export interface RequestVote extends DriverFields {
   readonly kind: "requestVote";
   readonly term: Term;
   readonly candidateId: MemberId;
@@ -54,7 +54,7 @@ export interface RequestVoteReply {
   readonly timeOfDayMs?: number | undefined;
 }
 
-export interface AppendEntries extends Addressed {
+export interface AppendEntries extends DriverFields {
   readonly kind: "appendEntries";
   readonly term: Term;
   readonly leaderId: MemberId;

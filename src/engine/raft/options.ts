@@ -10,7 +10,7 @@ export interface RaftOptions {
   /** The minimum election timeout in ms, because tick lengths may differ. A member with a shorter one is preferred as leader. */
   readonly electionTimeoutMs?: number;
   readonly heartbeatTicks: number;
-  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also WIDE_FACTOR. */
+  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also LARGE_BATCH_FACTOR. */
   readonly maxBatchEntries: number;
   /** Also limits the committed entries of one batch, since a single entry may hold thousands of writes. */
   readonly maxBatchBytes: number;
@@ -41,4 +41,4 @@ export function checkOptions(options: RaftOptions): void {
 }
 
 /** On a high-bandwidth link, a batch may be this many times `maxBatchBytes`. */
-export const WIDE_FACTOR = 4;
+export const LARGE_BATCH_FACTOR = 4;

@@ -36,30 +36,30 @@ import {
   tickElection,
 } from "./election.ts";
 import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
-import { Replay, shrinkWindow } from "./fetches.ts";
+import { LogReplay, shrinkWindow } from "./fetches.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
   handleAppendEntriesLost,
   handleAppendEntriesReply,
-  isAtRest,
+  isLeaderIdle,
   mayDelayWrite,
   replicate,
   sendFetched,
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
-import { PLAIN_LINKS, type Links } from "./links.ts";
+import { DEFAULT_LINKS, type Links } from "./links.ts";
 import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
 import type { PersistentState } from "./persistent-state.ts";
 import { replicatedIndex, successors } from "./reachability.ts";
-import { read, readIndexFor, type Asker, type ReadResult, serveReads } from "./reads.ts";
-import type { Leader, Role } from "./role.ts";
+import { requestRead, readIndexFor, type ReadRequester, type ReadResult, serveReads } from "./reads.ts";
+import type { LeaderRole, Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import {
-  compact,
+  compactRaftLog,
   handleInstallSnapshot,
   handleInstallSnapshotLost,
   handleInstallSnapshotReply,
@@ -67,7 +67,7 @@ import {
 import { RaftState } from "./state.ts";
 import {
   continueTransfer,
-  giveWay,
+  resignLeadership,
   handleTimeoutNowReply,
   transferLeadership,
   type TransferResult,
@@ -124,8 +124,8 @@ export class Raft {
   /** Committed entries up to here were returned in a batch, or are part of a snapshot that was. */
   #returnedIndex: LogIndex;
   /** An entry that the leader has reported as committed, but that has not reached this log yet. */
-  #announced: SnapshotPosition | null = null;
-  readonly #replay = new Replay();
+  #pendingCommit: SnapshotPosition | null = null;
+  readonly #replay = new LogReplay();
   readonly #disk = { isFull: false, isStalled: false };
 
   /** Starts a server with what it recovered from disk. Its state machine must hold the state of the snapshot. */
@@ -259,11 +259,11 @@ export class Raft {
    * `reads` of the next batch or a later one.
    */
   read(id: ReadId): ReadResult {
-    return read(this.#state, id);
+    return requestRead(this.#state, id);
   }
 
   /** Returns the read index for another server's readers if that needs no round (reads.ts); otherwise null. */
-  readIndexFor(asker: Asker): LogIndex | null {
+  readIndexFor(asker: ReadRequester): LogIndex | null {
     return readIndexFor(this.#state, asker);
   }
 
@@ -273,8 +273,8 @@ export class Raft {
   }
 
   /** Gives up leadership, even if a transfer fails, and does not campaign for a few election timeouts. */
-  giveWay(how: "transfer" | "stepDown"): void {
-    giveWay(this.#state, how);
+  resignLeadership(how: "transfer" | "stepDown"): void {
+    resignLeadership(this.#state, how);
   }
 
   /** On a leader, the reachable voters that have free disk space and are not being sent a snapshot. */
@@ -291,7 +291,7 @@ export class Raft {
     const state = this.#state;
     if (position.index <= state.commitIndex || state.role.kind === "leader") return;
     if (state.log.termAt(position.index) === position.term) state.commitTo(position.index);
-    else if (position.index > (this.#announced?.index ?? 0)) this.#announced = position;
+    else if (position.index > (this.#pendingCommit?.index ?? 0)) this.#pendingCommit = position;
   }
 
   /**
@@ -341,7 +341,7 @@ export class Raft {
       snapshot.index <= this.#returnedIndex,
       `a snapshot at ${snapshot.index}, which has not been applied`,
     );
-    return compact(this.#state, snapshot, through, mayRepeat);
+    return compactRaftLog(this.#state, snapshot, through, mayRepeat);
   }
 
   /**
@@ -382,12 +382,12 @@ export class Raft {
   }
 
   /** Returns the effects of all inputs since the last call. */
-  takeBatch(links: Links = PLAIN_LINKS): Batch {
+  takeBatch(links: Links = DEFAULT_LINKS): Batch {
     const state = this.#state;
     shrinkWindow(state);
-    if (state.role.kind === "leader") lead(state, state.role, links);
-    const announced = this.#announced;
-    this.#announced = null;
+    if (state.role.kind === "leader") runLeaderTurn(state, state.role, links);
+    const announced = this.#pendingCommit;
+    this.#pendingCommit = null;
     if (announced !== null) this.learnCommitted(announced);
     state.endAbstention();
     const { requests, replies, reads, events, toInstall: install } = state;
@@ -419,13 +419,13 @@ export class Raft {
   }
 
   /** Whether this server is an idle leader, so that handling a heartbeat reply needs no further turn. */
-  get isAtRest(): boolean {
+  get isIdleLeader(): boolean {
     const state = this.#state;
     return (
       state.role.kind === "leader" &&
       state.events.length === 0 &&
       !this.hasMore &&
-      isAtRest(state, state.role)
+      isLeaderIdle(state, state.role)
     );
   }
 
@@ -486,7 +486,7 @@ export class Raft {
 }
 
 /** Runs a leader's per-turn work: reads, replication and leadership transfer. */
-function lead(state: RaftState, leader: Leader, links: Links): void {
+function runLeaderTurn(state: RaftState, leader: LeaderRole, links: Links): void {
   serveReads(state, leader, links.due);
   replicate(state, leader, links);
   continueTransfer(state, leader);

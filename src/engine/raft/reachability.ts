@@ -2,7 +2,7 @@
 import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
-import type { Leader } from "./role.ts";
+import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 type ReachableFollower = readonly [id: MemberId, progress: Progress];
@@ -12,14 +12,14 @@ export function isReachable(state: RaftState, progress: Progress): boolean {
   return progress.lastContactTick > state.nowTick - state.options.electionTimeoutMaxTicks;
 }
 
-function reachableFollowers(state: RaftState, leader: Leader): readonly ReachableFollower[] {
+function reachableFollowers(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   return [...leader.progress].filter(([, progress]) => isReachable(state, progress));
 }
 
 /** Returns whether the leader and the reachable followers include a majority of `voters`. */
 export function reachesMajority(
   state: RaftState,
-  leader: Leader,
+  leader: LeaderRole,
   voters: readonly MemberId[] = state.configurations.voters,
 ): boolean {
   const reachable = voters.filter((id) => {
@@ -33,7 +33,7 @@ export function reachesMajority(
  * Returns the last entry that all reachable followers hold durably, or will hold after the snapshot that they are being sent;
  * Infinity if there are none. Followers whose next entry was discarded do not count.
  */
-export function replicatedIndex(state: RaftState, leader: Leader): LogIndex {
+export function replicatedIndex(state: RaftState, leader: LeaderRole): LogIndex {
   const promised = reachableFollowers(state, leader).map(([, { promisedIndex }]) => promisedIndex);
   return Math.min(...promised.filter((index) => index >= state.log.base.index));
 }
@@ -43,14 +43,14 @@ export function replicatedIndex(state: RaftState, leader: Leader): LogIndex {
  * server that lacks them may abstain from elections (HardState). If the cluster came to depend on it, and the leader
  * crashed, no leader could be elected any more.
  */
-export function isHeldByMajority(state: RaftState, leader: Leader, voters: readonly MemberId[]): boolean {
+export function isHeldByMajority(state: RaftState, leader: LeaderRole, voters: readonly MemberId[]): boolean {
   const index = Math.max(leader.noopIndex, state.configurations.latestIndex);
   const holders = reachableFollowers(state, leader).filter(([, { matchIndex }]) => matchIndex >= index);
   return hasMajority(voters, new Set([state.id, ...holders.map(([id]) => id)]));
 }
 
 /** Returns the reachable voters, the quickest first: those that replied to the latest read round, in that order. */
-export function quickestVoters(state: RaftState, leader: Leader): readonly ReachableFollower[] {
+export function quickestVoters(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   return reachableFollowers(state, leader)
     .filter(([id]) => voters.includes(id))
@@ -61,7 +61,7 @@ export function quickestVoters(state: RaftState, leader: Leader): readonly Reach
  * Returns the servers that could take over: reachable voters with free disk space. The shortest election timeout comes first, and then
  * the longest log. Under load the logs are seldom equal, so the timeout counts for each server that is at most one batch behind the best.
  */
-export function successors(state: RaftState, leader: Leader): readonly ReachableFollower[] {
+export function successors(state: RaftState, leader: LeaderRole): readonly ReachableFollower[] {
   const { voters } = state.configurations;
   const { maxBatchEntries, electionTimeoutMs: ownTimeoutMs = 0 } = state.options;
   const able = reachableFollowers(state, leader).filter(
@@ -79,7 +79,7 @@ export function successors(state: RaftState, leader: Leader): readonly Reachable
  * Returns whether a majority can commit writes without this leader. These servers must hold the leader's whole log:
  * when all disks fill up at once, a follower may report free space from before its last write.
  */
-export function othersHaveDiskSpace(state: RaftState, leader: Leader): boolean {
+export function othersHaveDiskSpace(state: RaftState, leader: LeaderRole): boolean {
   const able = successors(state, leader).filter(([, { matchIndex }]) => matchIndex === state.log.lastIndex);
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));
 }

@@ -1,4 +1,4 @@
-import type { ReadId, ReadOutcome } from "./batch.ts";
+import type { ReadId, ReadIndexOutcome } from "./batch.ts";
 import type { LogIndex } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 
@@ -51,14 +51,14 @@ export class ReadRounds {
   }
 
   /** Removes and returns the reads that waited for `round` or an earlier one, which a majority has confirmed. */
-  confirm(round: number): readonly ReadOutcome[] {
+  confirm(round: number): readonly ReadIndexOutcome[] {
     const firstLeft = this.#pending.findIndex((pending) => pending.round > round);
     const done = this.#pending.splice(0, firstLeft < 0 ? this.#pending.length : firstLeft);
     return done.map(({ read, readIndex }) => ({ read, readIndex }));
   }
 
   /** Removes and returns all reads. Leadership is lost, so none of them can be confirmed. */
-  abandon(): readonly ReadOutcome[] {
+  abandon(): readonly ReadIndexOutcome[] {
     return this.#pending.splice(0).map(({ read }) => ({ read, readIndex: null }));
   }
 }

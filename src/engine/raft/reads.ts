@@ -19,13 +19,13 @@ import type { ReadId } from "./batch.ts";
 import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { readRoundVoters, sendReadRound } from "./leader.ts";
 import { hasMajority, reachedByMajority } from "./quorum.ts";
-import type { Leader } from "./role.ts";
+import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 export type ReadResult =
   { readonly kind: "accepted" } | { readonly kind: "notLeader"; readonly leaderId: MemberId | null };
 
-export function read(state: RaftState, id: ReadId): ReadResult {
+export function requestRead(state: RaftState, id: ReadId): ReadResult {
   const { role } = state;
   if (role.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
   role.reads.add(id, readIndexOf(state, role));
@@ -33,25 +33,25 @@ export function read(state: RaftState, id: ReadId): ReadResult {
 }
 
 /** A server that asks for a read index, and its term at that moment. */
-export interface Asker {
+export interface ReadRequester {
   readonly id: MemberId;
   readonly term: Term;
 }
 
 /** Returns a read index without a heartbeat round if `asker` and this leader form a majority in one term. Otherwise null. */
-export function readIndexFor(state: RaftState, asker: Asker): LogIndex | null {
+export function readIndexFor(state: RaftState, asker: ReadRequester): LogIndex | null {
   const { role } = state;
   if (role.kind !== "leader" || asker.term !== state.currentTerm) return null;
   const isConfirmed = hasMajority(state.configurations.voters, new Set([state.id, asker.id]));
   return isConfirmed ? readIndexOf(state, role) : null;
 }
 
-function readIndexOf(state: RaftState, leader: Leader): LogIndex {
+function readIndexOf(state: RaftState, leader: LeaderRole): LogIndex {
   return Math.max(state.commitIndex, leader.noopIndex);
 }
 
 /** Releases the confirmed reads, then begins a round if others wait. Called once per turn. */
-export function serveReads(state: RaftState, leader: Leader, due: readonly MemberId[]): void {
+export function serveReads(state: RaftState, leader: LeaderRole, due: readonly MemberId[]): void {
   confirmReads(state, leader);
   if (!leader.reads.needNewRound) return;
   const isDue = due.length > 0 && readRoundVoters(state, leader).some(([voter]) => due.includes(voter));
@@ -62,7 +62,7 @@ export function serveReads(state: RaftState, leader: Leader, due: readonly Membe
   confirmReads(state, leader);
 }
 
-function confirmReads(state: RaftState, { reads, progress }: Leader): void {
+function confirmReads(state: RaftState, { reads, progress }: LeaderRole): void {
   if (!reads.awaitReplies) return;
   const confirmed = reachedByMajority(state.configurations.voters, (voter) =>
     voter === state.id ? reads.latest : (progress.get(voter)?.confirmedRound ?? 0),

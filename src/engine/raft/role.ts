@@ -3,27 +3,27 @@ import type { TimeoutNow } from "./message.ts";
 import type { Progress } from "./progress.ts";
 import type { ReadRounds } from "./read-rounds.ts";
 
-export interface Follower {
+export interface FollowerRole {
   readonly kind: "follower";
   /** The leader of currentTerm, known from its requests; null before the first one. */
   readonly leaderId: MemberId | null;
 }
 
 /** Asks whether it could win an election, before it raises its term (dissertation §9.6). */
-export interface PreCandidate {
+export interface PreCandidateRole {
   readonly kind: "preCandidate";
   readonly granted: Set<MemberId>;
 }
 
 /** A server that campaigns in the current term. */
-export interface Candidate {
+export interface CandidateRole {
   readonly kind: "candidate";
   /** Whether the candidate has asked for votes. It does so once its term and its own vote are durable. */
   announced: boolean;
   readonly granted: Set<MemberId>;
 }
 
-export interface Leader {
+export interface LeaderRole {
   readonly kind: "leader";
   /**
    * The index of this leader's no-op. Once it is committed, so is everything that earlier leaders committed (Raft §8).
@@ -49,4 +49,4 @@ export interface Transfer {
   isDue: boolean;
 }
 
-export type Role = Follower | PreCandidate | Candidate | Leader;
+export type Role = FollowerRole | PreCandidateRole | CandidateRole | LeaderRole;

@@ -20,7 +20,7 @@ import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
 /** Records a local snapshot, and discards the log up to `through`. Returns false if the snapshot is outdated. */
-export function compact(
+export function compactRaftLog(
   state: RaftState,
   snapshot: SnapshotPosition,
   through: LogIndex,

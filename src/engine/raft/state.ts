@@ -1,5 +1,5 @@
 import { assert, unreachable } from "../../base/assert.ts";
-import type { Fetch, OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch.ts";
+import type { Fetch, OutgoingReply, OutgoingRequest, ReadIndexOutcome, RpcId } from "./batch.ts";
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
@@ -59,16 +59,16 @@ export class RaftState {
   /** Set from evidence that the leader is gone, until this server votes for another one or knows a leader. */
   earlyElection: EarlyElection | null = null;
   /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
-  overtookInTerm: Term | null = null;
+  preemptedInTerm: Term | null = null;
   /** Whether the disk is full or stalled, so that nothing can be persisted. */
   diskFull = false;
   /** After giving up leadership, this server does not campaign before this tick. */
-  standsFromTick = 0;
+  campaignsFromTick = 0;
 
   /** The contents of the next batch (batch.ts). */
   requests: OutgoingRequest[] = [];
   replies: OutgoingReply[] = [];
-  reads: ReadOutcome[] = [];
+  reads: ReadIndexOutcome[] = [];
   fetches: Fetch[] = [];
   events: RaftEvent[] = [];
   toInstall: SnapshotPosition | null = null;
@@ -130,7 +130,7 @@ export class RaftState {
     return this.#abstention.abstainsUntil !== null;
   }
   get isGivingWay(): boolean {
-    return this.nowTick < this.standsFromTick;
+    return this.nowTick < this.campaignsFromTick;
   }
   get leaderId(): MemberId | null {
     if (this.role.kind === "leader") return this.id;

@@ -14,7 +14,7 @@ import { memberOf } from "./configuration.ts";
 import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
 import { isReachable, othersHaveDiskSpace, successors } from "./reachability.ts";
-import type { Leader, Transfer } from "./role.ts";
+import type { LeaderRole, Transfer } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 /** Why a transfer was refused. */
@@ -55,17 +55,17 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Trans
 }
 
 /** How long a leader that resigns refrains from campaigning: enough for a failed transfer and two elections. */
-const GIVING_WAY_ELECTION_TIMEOUTS = 3;
+const RESIGN_ELECTION_TIMEOUTS = 3;
 
 /** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
-export function giveWay(state: RaftState, how: "transfer" | "stepDown"): void {
+export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {
   if (state.role.kind !== "leader") return;
-  state.standsFromTick = state.nowTick + GIVING_WAY_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
+  state.campaignsFromTick = state.nowTick + RESIGN_ELECTION_TIMEOUTS * state.options.electionTimeoutMaxTicks;
   const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
 
-function refusal(state: RaftState, leader: Leader, to: MemberId): TransferRefusal | null {
+function refusal(state: RaftState, leader: LeaderRole, to: MemberId): TransferRefusal | null {
   if (to === state.id) return "self";
   const member = memberOf(state.configurations.latest, to);
   if (member === null) return "unknownMember";
@@ -76,7 +76,7 @@ function refusal(state: RaftState, leader: Leader, to: MemberId): TransferRefusa
 }
 
 /** Sends TimeoutNow when the successor is ready for it. Called once per turn. */
-export function continueTransfer(state: RaftState, leader: Leader): void {
+export function continueTransfer(state: RaftState, leader: LeaderRole): void {
   const removed = isRemoved(state);
   if (removed && leader.transfer === null && transferLeadership(state, null).kind === "refused") {
     state.stepDown(state.currentTerm, "removed");
@@ -95,7 +95,7 @@ export function continueTransfer(state: RaftState, leader: Leader): void {
  * Switches to another successor if the automatically chosen one missed a request. Otherwise writes would stall until
  * the timeout.
  */
-function withLiveSuccessor(state: RaftState, leader: Leader, transfer: Transfer): Transfer {
+function withLiveSuccessor(state: RaftState, leader: LeaderRole, transfer: Transfer): Transfer {
   if (transfer.isNamed || leader.progress.get(transfer.to)?.hasMissedRequest !== true) return transfer;
   const live = successors(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
   return live === undefined ? transfer : { ...transfer, to: live[0], request: null, isDue: true };
@@ -116,12 +116,12 @@ function sendTimeoutNow(state: RaftState, transfer: Transfer): void {
 }
 
 /** Gives up a transfer that takes too long. Begins one if this leader cannot write and the others can. */
-export function tickTransfer(state: RaftState, leader: Leader): void {
+export function tickTransfer(state: RaftState, leader: LeaderRole): void {
   const { transfer } = leader;
   if (transfer === null) {
     if (state.diskFull && othersHaveDiskSpace(state, leader)) transferLeadership(state, null);
   } else if (state.nowTick - transfer.startTick >= state.options.electionTimeoutMaxTicks) {
-    giveUp(state, leader, transfer);
+    abortTransfer(state, leader, transfer);
   }
 }
 
@@ -134,11 +134,11 @@ export function handleTimeoutNowReply(
   const progress = state.progressAfter(from, request.term, reply.term);
   const { role } = state;
   if (progress === null || role.kind !== "leader" || reply.success) return;
-  if (role.transfer?.request === request) giveUp(state, role, role.transfer);
+  if (role.transfer?.request === request) abortTransfer(state, role, role.transfer);
 }
 
 /** Aborts a transfer. A leader that must not continue steps down, so that any server can win the next election. */
-function giveUp(state: RaftState, leader: Leader, { to }: Transfer): void {
+function abortTransfer(state: RaftState, leader: LeaderRole, { to }: Transfer): void {
   leader.transfer = null;
   state.events.push({ kind: "transferFailed", term: state.currentTerm, to });
   if (isRemoved(state)) state.stepDown(state.currentTerm, "removed");

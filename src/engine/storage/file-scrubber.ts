@@ -11,18 +11,18 @@
 import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import type { DiskLog } from "./log/disk-log.ts";
-import { hasIntactHeader, MAX_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
-import { keepWhileRunning } from "./rebuild/damaged-files.ts";
+import { hasIntactHeader, MAX_LOG_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
+import { saveDamagedCopyUnsynced } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
-import { SumCheck } from "./values/segment-reading.ts";
-import { succeeds } from "./read-outcome.ts";
-import { unusable, corrupted } from "./refusal.ts";
+import { ChecksumVerifier } from "./values/segment-reading.ts";
+import { readsIntact } from "./read-outcome.ts";
+import { unusableFileError, corruptFileError } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
 /** Chunks are small because decoding the log blocks client requests, and is far slower than a checksum. */
-const PIECE_BYTES = 128 * 1024;
-const PIECE_ENTRIES = 512;
+const CHUNK_BYTES = 128 * 1024;
+const CHUNK_ENTRIES = 512;
 
 interface DamagedFile {
   readonly what: "checkpoint" | "log" | "state";
@@ -65,7 +65,7 @@ export class FileScrubber {
 
   constructor(files: ScrubbedFiles) {
     this.#files = files;
-    files.log.onDamage = (logFile) => this.#logDamaged(logFile);
+    files.log.onDamage = (logFile) => this.#reportLogDamage(logFile);
   }
 
   get hasDamage(): boolean {
@@ -89,7 +89,7 @@ export class FileScrubber {
   }
 
   /** Returns up to which entry a checkpoint at `index` must drop the log; null if it would replace no damaged file. */
-  mendedThrough(index: LogIndex): LogIndex | null {
+  compactionIndexForRepair(index: LogIndex): LogIndex | null {
     const needed = this.#damaged.filter((each) => !each.isReplaced() && each.through() <= index);
     return needed.length === 0 ? null : Math.max(...needed.map(({ through }) => through()));
   }
@@ -107,7 +107,7 @@ export class FileScrubber {
     return this.#report({ what: "checkpoint", path, through: () => 0, isReplaced });
   }
 
-  #logDamaged(logFile: LogFile): Promise<void> {
+  #reportLogDamage(logFile: LogFile): Promise<void> {
     const { directory, log } = this.#files;
     return this.#report({
       what: "log",
@@ -129,21 +129,21 @@ export class FileScrubber {
   }
 
   async #keepCopy(damage: Damage): Promise<void> {
-    await keepWhileRunning(this.#files.fs, this.#files.directory, damage.path);
+    await saveDamagedCopyUnsynced(this.#files.fs, this.#files.directory, damage.path);
     this.onDamage(damage);
   }
 
-  /** Checks every file once, and pauses after about every `PIECE_BYTES`. */
+  /** Checks every file once, and pauses after about every `CHUNK_BYTES`. */
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
     this.#files.endMark.refresh();
     for (const file of this.#smallFiles) await this.#checkSmallFile(file);
     let unpausedBytes = 0;
-    for (const pieces of [this.#checkCheckpoint(), this.#checkLog()]) {
-      for await (const bytes of pieces) {
+    for (const chunks of [this.#checkCheckpoint(), this.#checkLog()]) {
+      for await (const bytes of chunks) {
         unpausedBytes += bytes;
         // A large entry is followed by several pauses, to keep the average read rate.
-        for (; unpausedBytes >= PIECE_BYTES / 2; unpausedBytes -= PIECE_BYTES) yield;
+        for (; unpausedBytes >= CHUNK_BYTES / 2; unpausedBytes -= CHUNK_BYTES) yield;
       }
     }
   }
@@ -151,14 +151,14 @@ export class FileScrubber {
   async #checkStateFile(): Promise<void> {
     const { fs, stateFile } = this.#files;
     const { path, current } = stateFile;
-    const isIntact = await succeeds(async () => {
+    const isIntact = await readsIntact(async () => {
       const bytes = await fs.readFile(path);
       if (bytes === null || stateFile.isSaving || stateFile.current !== current) return;
       const found = decodeStateFile(path, bytes);
       if (JSON.stringify(found.identity) !== JSON.stringify(current.identity))
-        throw unusable(path, "another server's file has replaced it while the server was running");
+        throw unusableFileError(path, "another server's file has replaced it while the server was running");
       if (Buffer.compare(encodeStateFile(found), encodeStateFile(current)) !== 0)
-        throw corrupted(path, null, "it is an older copy");
+        throw corruptFileError(path, null, "it is an older copy");
     });
     const isReplaced = (): boolean => stateFile.current !== current;
     if (!isIntact) await this.#report({ what: "state", path, through: () => 0, isReplaced });
@@ -176,10 +176,10 @@ export class FileScrubber {
     const checkpoint = this.#files.checkpoint();
     if (checkpoint === null) return;
     const { path, sum } = checkpoint;
-    for (const check = new SumCheck(path, sum); check.missingBytes > 0;) {
-      const length = Math.min(PIECE_BYTES, check.missingBytes);
+    for (const check = new ChecksumVerifier(path, sum); check.missingBytes > 0;) {
+      const length = Math.min(CHUNK_BYTES, check.missingBytes);
       const { size } = check;
-      const isIntact = await this.#passes(path, size, length, (bytes) => {
+      const isIntact = await this.#checkRange(path, size, length, (bytes) => {
         check.add(bytes);
         return true;
       });
@@ -195,30 +195,30 @@ export class FileScrubber {
     const { logFiles, lastIndex } = log;
     for (const logFile of logFiles) {
       const { name, firstIndex, offsets } = logFile;
-      if (!(await this.#passes(`${directory}/${name}`, 0, MAX_HEADER_BYTES, hasIntactHeader)))
-        await log.damaged(logFile);
+      if (!(await this.#checkRange(`${directory}/${name}`, 0, MAX_LOG_HEADER_BYTES, hasIntactHeader)))
+        await log.markDamaged(logFile);
       for (let from = firstIndex; log.logFiles.includes(logFile);) {
         const through = Math.min(lastIndex, logFile.terms.lastIndex, log.writtenIndex);
         if (from > through) break;
-        const read = await log.read(from, { through, maxEntries: PIECE_ENTRIES, maxBytes: PIECE_BYTES });
+        const read = await log.read(from, { through, maxEntries: CHUNK_ENTRIES, maxBytes: CHUNK_BYTES });
         if (read === null) break;
         const start = offsets[from - firstIndex] ?? 0;
         from += read.entries.length;
         const bytes = (offsets[from - firstIndex] ?? offsets.at(-1) ?? 0) - start;
-        yield read.entries.length === PIECE_ENTRIES ? PIECE_BYTES : bytes;
+        yield read.entries.length === CHUNK_ENTRIES ? CHUNK_BYTES : bytes;
       }
     }
   }
 
   /** Resolves to whether a range of a file is readable and passes `test`. A missing file passes. */
-  async #passes(
+  async #checkRange(
     path: string,
     offset: number,
     length: number,
     test: (bytes: Uint8Array) => boolean,
   ): Promise<boolean> {
     let hasPassed = true;
-    const isRead = await succeeds(async () => {
+    const isRead = await readsIntact(async () => {
       const file = await this.#files.fs.openRead(path);
       if (file !== null) hasPassed = test(await file.read(offset, length).finally(() => file.close()));
     });

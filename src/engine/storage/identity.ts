@@ -4,7 +4,7 @@ import type { LogIndex, MemberId } from "../raft/entry.ts";
 import type { LongIds } from "./member-ids.ts";
 
 /** Identifies the cluster and member that own a server's files. Only a rejoin or --force-new-cluster changes it. */
-export interface Identity {
+export interface ServerIdentity {
   /** A random id, generated anew by every StartRaft call. */
   readonly clusterId: string;
   readonly serverId: MemberId;

@@ -27,7 +27,7 @@ export interface ClusterIds {
 export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
 
 /** Setting this bit gives an id 16 hexadecimal digits, so it is never a small id or a substring of another id. */
-const LONG = 1n << 60n;
+const LONG_ID_BIT = 1n << 60n;
 
 export function smallIdOf(id: MemberId): bigint {
   return BigInt(id + 1);
@@ -36,7 +36,7 @@ export function smallIdOf(id: MemberId): bigint {
 export function memberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
   if (!longIds) return smallIdOf(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
-  return kept === undefined ? hashOf(`${clusterId} member ${id}`) | LONG : BigInt(`0x${kept.etcdId}`);
+  return kept === undefined ? hashOf(`${clusterId} member ${id}`) | LONG_ID_BIT : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
@@ -68,7 +68,10 @@ export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readon
 }
 
 /** Returns the ids after --force-new-cluster. As in etcd, `survivor` keeps its member id. Later members get new ones. */
-export function forcedIds(former: ClusterIds, survivor: MemberId): { readonly longIds?: LongIds } {
+export function idsAfterForcedCluster(
+  former: ClusterIds,
+  survivor: MemberId,
+): { readonly longIds?: LongIds } {
   const keptMembers = [{ id: survivor, etcdId: hexIdOf(former, survivor) }];
   return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};
 }

@@ -9,7 +9,7 @@ import type { Entry, LogIndex } from "../raft/entry.ts";
 import { FORMAT } from "./server-files.ts";
 
 /** For each cluster version above the first, the first entry or the snapshot that has reached it. */
-export type RaisedAt = readonly LogIndex[];
+export type VersionRaiseIndexes = readonly LogIndex[];
 
 export function formatOf(version: number): number {
   return FORMAT + version - FIRST_VERSION;
@@ -18,21 +18,25 @@ export function formatOf(version: number): number {
 export const NEWEST_FORMAT = formatOf(SUPPORTED_VERSION);
 
 /** Returns the cluster version after the entry at `index`. */
-export function versionAt(raisedAt: RaisedAt = [], index: LogIndex = Infinity): number {
+export function versionAt(raisedAt: VersionRaiseIndexes = [], index: LogIndex = Infinity): number {
   return FIRST_VERSION + raisedAt.filter((at) => at <= index).length;
 }
 
 /** Returns `before`, extended if the entry or snapshot at `index` raises the cluster version. */
-export function raisedTo(version: number, index: LogIndex, before?: RaisedAt): RaisedAt | undefined {
+export function withVersionRaise(
+  version: number,
+  index: LogIndex,
+  before?: VersionRaiseIndexes,
+): VersionRaiseIndexes | undefined {
   const steps = Math.min(version, SUPPORTED_VERSION) - versionAt(before);
   return steps > 0 ? [...(before ?? []), ...Array<LogIndex>(steps).fill(index)] : before;
 }
 
 /** Returns `ServerState.raisedAt` for a log that goes on with `entries`: the same object if nothing changes. */
-export function raisedAtAfter(
-  raisedAt: RaisedAt | undefined,
+export function versionRaisesAfter(
+  raisedAt: VersionRaiseIndexes | undefined,
   entries: readonly Entry[],
-): RaisedAt | undefined {
+): VersionRaiseIndexes | undefined {
   const first = entries[0]?.index ?? Infinity;
   let after = raisedAt;
   if (after !== undefined && (after.at(-1) ?? 0) >= first) {
@@ -44,7 +48,7 @@ export function raisedAtAfter(
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);
     if (command.kind === "clusterInfo" && command.change.kind === "version")
-      after = raisedTo(command.change.version, index, after);
+      after = withVersionRaise(command.change.version, index, after);
   }
   return after;
 }

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ReplacedDirectoryError } from "./fs/pinned-file-system.ts";
 
-export type ReadOutcome<T> = { readonly kind: "intact"; readonly value: T } | ReadFault;
+export type FileReadOutcome<T> = { readonly kind: "intact"; readonly value: T } | ReadFault;
 
 export interface ReadFault {
   readonly kind:
@@ -16,12 +16,12 @@ export interface ReadFault {
 }
 
 /** Resolves to the outcome of `read`, which checks what it reads. Rejects only for a bug. */
-export function outcomeOf<T>(read: () => Promise<T>): Promise<ReadOutcome<T>> {
-  return read().then((value) => ({ kind: "intact", value }), faultOf);
+export function tryRead<T>(read: () => Promise<T>): Promise<FileReadOutcome<T>> {
+  return read().then((value) => ({ kind: "intact", value }), classifyReadError);
 }
 
 /** Classifies a read error. Rethrows anything but a RaftKvError, because that is a bug. */
-export function faultOf(error: unknown): ReadFault {
+export function classifyReadError(error: unknown): ReadFault {
   if (!(error instanceof RaftKvError)) throw error;
   if (error.code === "corruption") return { kind: "damaged", error };
   const isForeign = error.code === "failedPrecondition" || error instanceof ReplacedDirectoryError;
@@ -30,7 +30,9 @@ export function faultOf(error: unknown): ReadFault {
 
 /** Returns whether a running member writes a file anew after this error. A lack of descriptors is not the fault of the file. */
 export function needsReplacement(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && error.code !== "diskFull" && faultOf(error).kind !== "foreign";
+  return (
+    error instanceof RaftKvError && error.code !== "diskFull" && classifyReadError(error).kind !== "foreign"
+  );
 }
 
 /** Returns null for an error after which a file needs a replacement, and throws any other. */
@@ -40,8 +42,8 @@ export function nullIfUnreadable(error: unknown): null {
 }
 
 /** Resolves to false if `read` finds that a file needs a replacement. Rejects with its other errors. */
-export async function succeeds(read: () => Promise<unknown>): Promise<boolean> {
-  const outcome = await outcomeOf(read);
+export async function readsIntact(read: () => Promise<unknown>): Promise<boolean> {
+  const outcome = await tryRead(read);
   if (outcome.kind !== "intact" && !needsReplacement(outcome.error)) throw outcome.error;
   return outcome.kind === "intact";
 }

@@ -5,7 +5,7 @@ import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
  * The advice in corruption errors. It asks for a current copy, because an older one lacks acknowledged entries or the
  * last vote.
  */
-export const ADVICE = "Restore a copy that is up to date, or a backup.";
+export const RESTORE_COPY_ADVICE = "Restore a copy that is up to date, or a backup.";
 
 export const LOST_END_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
@@ -13,7 +13,7 @@ export const LOST_END_ADVICE =
 
 /** Returns the message of an error without its advice, for damage that needs no operator. */
 export function withoutAdvice(message: string): string {
-  return message.replace(`. ${ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
+  return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
 }
 
 /** An error that carries the path of the file at fault. */
@@ -32,13 +32,13 @@ export function refusedFile(error: RaftKvError): string | null {
 }
 
 /** Returns the error for a damaged file. `offset` is in bytes; null if the damage is not at one place. */
-export function corrupted(path: string, offset: number | null, what: string): RaftKvError {
+export function corruptFileError(path: string, offset: number | null, what: string): RaftKvError {
   const place = offset === null ? path : `${path}: byte ${offset}`;
-  return new FileError("corruption", path, `${place}: ${what}. ${ADVICE}`);
+  return new FileError("corruption", path, `${place}: ${what}. ${RESTORE_COPY_ADVICE}`);
 }
 
 /** Returns the error for a complete file that belongs to another server or cluster, or has another format. */
-export function unusable(path: string, what: string): RaftKvError {
+export function unusableFileError(path: string, what: string): RaftKvError {
   return new FileError("failedPrecondition", path, `${path}: ${what}`);
 }
 
@@ -66,7 +66,7 @@ export class NewerFormatError extends RaftKvError {
 /** Returns the error for a file of the format `found`. */
 export function wrongFormat(path: string, found: number, known: number): RaftKvError {
   const what = describeFormat(found, known);
-  return found > known ? new NewerFormatError(`${path}: ${what}`) : unusable(path, what);
+  return found > known ? new NewerFormatError(`${path}: ${what}`) : unusableFileError(path, what);
 }
 
 export function describeFormat(found: number, known: number): string {
@@ -74,6 +74,6 @@ export function describeFormat(found: number, known: number): string {
   return `has format ${found}; this version of raftkv reads format ${known}${advice}`;
 }
 
-export function missing(path: string): RaftKvError {
-  return corrupted(path, null, "the file is missing, but the state file names it");
+export function missingFileError(path: string): RaftKvError {
+  return corruptFileError(path, null, "the file is missing, but the state file names it");
 }

@@ -7,9 +7,9 @@ import type { HardState } from "../raft/hard-state.ts";
 import { type SnapshotPosition, endsBefore } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
-import type { SyncNamed } from "./fs/durable-files.ts";
-import type { FileSystem, Lock } from "./fs/file-system.ts";
-import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
+import type { SyncReferencedFiles } from "./fs/durable-files.ts";
+import type { FileSystem, FileLock } from "./fs/file-system.ts";
+import { versionRaisesAfter, withVersionRaise, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
 import { openPart } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
@@ -27,10 +27,10 @@ import type { ServerState, StateFile } from "./state-file.ts";
 import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from "./storage.ts";
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
-import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
+import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../kv/store/value-segment.ts";
 import type { EndMark } from "./log/end-mark.ts";
 import type { SpareCopies } from "./rebuild/spare-copies.ts";
-import type { ValueName, Copy } from "../kv/damaged-values.ts";
+import type { ValueIdentity, CopyLookup } from "../kv/damaged-values.ts";
 import { renameOver } from "./fs/removal.ts";
 import { ReadBack } from "./retention/read-back.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
@@ -40,14 +40,14 @@ const WRITES_PER_CHECK = 16;
 /** A complete snapshot. */
 interface Snapshot {
   readonly info: SnapshotInfo;
-  readonly file: FileSum;
+  readonly file: SizeAndChecksum;
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segments: readonly SegmentInfo[] | null;
   readonly numbers: readonly number[];
 }
 
 /** A finished snapshot that is not in use yet. `release` ends the hold on its segments. */
-interface Finished extends Snapshot {
+interface FinishedSnapshot extends Snapshot {
   readonly path: string;
   readonly release: () => Promise<void>;
 }
@@ -68,7 +68,7 @@ export interface StorageParts {
   readonly snapshot: SnapshotContent | null;
   readonly valueFiles: ValueFiles;
   readonly replacedFiles: ReplacedFiles;
-  readonly lock: Lock;
+  readonly lock: FileLock;
 }
 
 /** The storage of a running server. The order of its writes is at the top of server-storage.ts. */
@@ -79,7 +79,7 @@ export class RunningStorage implements Storage {
   readonly #readBack: ReadBack;
   #snapshot: (Snapshot & { readonly name: string }) | null;
   /** The last snapshot of this server's own state that was finished, until it is in use. */
-  #prepared: Finished | null = null;
+  #prepared: FinishedSnapshot | null = null;
   /** The last snapshot from a leader that was begun. */
   #received: IncomingSnapshotFile | null = null;
   #isBusy = false;
@@ -135,7 +135,7 @@ export class RunningStorage implements Storage {
     return this.#parts.valueFiles.writeBack(minBytes);
   }
 
-  spareCopy(name: ValueName): Copy {
+  spareCopy(name: ValueIdentity): CopyLookup {
     return this.#parts.spareCopies.lookUp(name);
   }
 
@@ -166,7 +166,7 @@ export class RunningStorage implements Storage {
     const { log, endMark } = this.#parts;
     await log.sync();
     endMark.advance({ index: log.lastIndex, term: log.lastTerm });
-    this.#requireNextFile();
+    this.#checkNextFileExists();
     this.#isBusy = false;
   }
 
@@ -304,7 +304,7 @@ export class RunningStorage implements Storage {
     switch (write.kind) {
       case "append": {
         const { log, stateFile } = this.#parts;
-        const raisedAt = raisedAtAfter(stateFile.current.raisedAt, write.entries);
+        const raisedAt = versionRaisesAfter(stateFile.current.raisedAt, write.entries);
         if (raisedAt !== stateFile.current.raisedAt) await stateFile.save({ raisedAt });
         await log.append(write.entries);
         assert(
@@ -341,7 +341,7 @@ export class RunningStorage implements Storage {
   async #install(snapshot: SnapshotPosition): Promise<void> {
     const { log, stateFile } = this.#parts;
     const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
-    const raisedAt = raisedTo(version, snapshot.index);
+    const raisedAt = withVersionRaise(version, snapshot.index);
     this.#received = null;
     // A snapshot that conflicts with the log may be behind the log's end, so move the end mark back first.
     if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
@@ -355,9 +355,9 @@ export class RunningStorage implements Storage {
 
   /** Renames a finished snapshot, lets `save` record it in the state file, and hands the previous one to the retention rule. */
   async #useSnapshot(
-    finished: Finished | null,
+    finished: FinishedSnapshot | null,
     position: SnapshotPosition,
-    save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncNamed) => Promise<void>,
+    save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncReferencedFiles) => Promise<void>,
   ): Promise<void> {
     const { retryingFs, directory, valueFiles, replacedFiles } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
@@ -373,11 +373,11 @@ export class RunningStorage implements Storage {
     );
     const name = snapshotName(position.index, previous?.name);
     await renameOver(retryingFs, path, `${directory}/${name}`, "neverUsed");
-    const syncName: SyncNamed = () => retryingFs.syncDirectory(directory);
+    const syncName: SyncReferencedFiles = () => retryingFs.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : numbers }, syncName);
     this.#snapshot = { ...snapshot, name };
     if (this.#prepared === finished) this.#prepared = null;
-    valueFiles.named(numbers);
+    valueFiles.setReferenced(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});
     if (previous === null) return;
@@ -389,7 +389,7 @@ export class RunningStorage implements Storage {
    * a write may be acknowledged in the first 5 ms after `rm -rf raft_state`, but none after that. The other files are checked
    * in turn, one with every sixteenth write, because a check takes 1.7 µs.
    */
-  #requireNextFile(): void {
+  #checkNextFileExists(): void {
     this.#writes += 1;
     if (this.#writes % WRITES_PER_CHECK !== 0) return;
     const { fs, directory, stateFile } = this.#parts;

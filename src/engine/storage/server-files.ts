@@ -9,7 +9,7 @@ import type { FileSystem } from "./fs/file-system.ts";
 export const FORMAT = 4;
 
 /** The name prefix of a damaged file's copy: "damaged" if found at startup, "damaged-running" if found while running. */
-export type CopySeries = "damaged" | "damaged-running";
+export type DamagedCopyPrefix = "damaged" | "damaged-running";
 
 export interface ServerFiles {
   readonly stateDir: string;
@@ -71,12 +71,12 @@ export function snapshotsAmong(names: readonly string[]): readonly string[] {
 }
 
 /** Returns the name under which a file is kept after the rebuild with this number (rebuild/damaged-files.ts). */
-export function damagedCopyName(number: number, name: string, series: CopySeries): string {
+export function damagedCopyName(number: number, name: string, series: DamagedCopyPrefix): string {
   return `${series}-${number}-${name}`;
 }
 
 /** Returns the number in a name from `damagedCopyName`; null for any other name. */
-export function damagedCopyNumber(name: string, series: CopySeries): number | null {
+export function damagedCopyNumber(name: string, series: DamagedCopyPrefix): number | null {
   const [, found, number] = DAMAGED_COPY.exec(name) ?? [];
   return found === series ? Number(number) : null;
 }
@@ -157,13 +157,13 @@ export function isServerData(name: string): boolean {
 
 /** Returns whether a name in the server's directory is that of a log file. */
 export function isLogFile(name: string): boolean {
-  return SEGMENT_NAME.test(name);
+  return LOG_FILE_NAME.test(name);
 }
 
 const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
 const DAMAGED_COPY = /^(damaged|damaged-running)-([0-9]+)-/;
 export const LOCK_NAME = "lock";
-const SEGMENT_NAME = /^log-[0-9]{16}\.bin$/;
+const LOG_FILE_NAME = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
 const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;
 

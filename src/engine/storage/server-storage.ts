@@ -66,14 +66,14 @@ import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
 import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
-import { type FileSystem, type Lock, orClose } from "./fs/file-system.ts";
+import { type FileSystem, type FileLock, closeOnError } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
-import { retryingFileSystem, type WhenFull } from "./fs/retrying-file-system.ts";
+import { retryingFileSystem, type DiskFullHandler } from "./fs/retrying-file-system.ts";
 import { lacksDescriptors, type Reserve } from "./fs/reserve.ts";
-import { unusable } from "./refusal.ts";
+import { unusableFileError } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
-import { DiskLog, type LogOptions, type LogParts } from "./log/disk-log.ts";
+import { DiskLog, type LogOptions, type DiskLogDependencies } from "./log/disk-log.ts";
 import {
   isRebuildFile,
   isServerData,
@@ -91,10 +91,10 @@ import {
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
-import type { Recovered, Storage } from "./storage.ts";
+import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
-import { raisedTo } from "./raised-format.ts";
+import { withVersionRaise } from "./raised-format.ts";
 import { cutFile, removeFile } from "./fs/removal.ts";
 import { EndMark } from "./log/end-mark.ts";
 import { SpareCopies } from "./rebuild/spare-copies.ts";
@@ -102,7 +102,7 @@ import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts"
 import { clearLeftOvers } from "./recovery/left-overs.ts";
 import { loadWindow } from "./recovery/log-window.ts";
 import { ReplacedFiles } from "./retention/replaced-files.ts";
-import type { Identity } from "./identity.ts";
+import type { ServerIdentity } from "./identity.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
 const MARKS: readonly string[] = [
@@ -116,7 +116,7 @@ const MARKS: readonly string[] = [
 ];
 
 /** The initial state of a new server. By default it has no term, vote or data. */
-export interface Beginning {
+export interface InitialServerState {
   readonly hardState?: HardState;
   /** The initial snapshot. Its term must not exceed `hardState.currentTerm`. */
   readonly snapshot?: {
@@ -128,7 +128,7 @@ export interface Beginning {
 
 export interface OpenOptions extends LogOptions {
   /** Called when the disk is full. Without it, a write fails with that error. */
-  readonly whenFull?: WhenFull;
+  readonly whenFull?: DiskFullHandler;
   /** Reserved disk space, which writes use up before they fail or wait on a full disk. */
   readonly reserve?: Reserve;
   /** How many bytes of the newest committed entries are loaded into memory. Default: all. */
@@ -142,15 +142,15 @@ export interface OpenOptions extends LogOptions {
 export async function createServerStorage(
   fs: FileSystem,
   stateDir: string,
-  identity: Identity,
-  { hardState = INITIAL_HARD_STATE, snapshot }: Beginning = {},
+  identity: ServerIdentity,
+  { hardState = INITIAL_HARD_STATE, snapshot }: InitialServerState = {},
 ): Promise<void> {
   const { serverId } = identity;
   const files = serverFiles(stateDir, serverId);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   if (fs.exists(files.stateFile) || names.some(isServerData)) {
     const how = `if ${files.stateFile} was lost, put it back. To begin without this data, move the server's files away`;
-    throw unusable(files.directory, `server ${serverId} already exists: ${how}`);
+    throw unusableFileError(files.directory, `server ${serverId} already exists: ${how}`);
   }
   await makeDirectoryDurably(fs, stateDir);
   await makeDirectoryDurably(fs, files.directory);
@@ -160,7 +160,7 @@ export async function createServerStorage(
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
-    const raisedAt = raisedTo(version, snapshot?.position.index ?? 0);
+    const raisedAt = withVersionRaise(version, snapshot?.position.index ?? 0);
     const state = { identity, hardState, ...named, log: [], raisedAt };
     await replaceFile(fs, files.stateFile, encodeStateFile(state));
   } finally {
@@ -177,10 +177,10 @@ export async function openServerStorage(
   stateDir: string,
   serverId: MemberId,
   options: OpenOptions = {},
-): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
+): Promise<{ readonly storage: Storage; readonly recovered: RecoveredStorage }> {
   const files = serverFiles(stateDir, serverId);
   const { reserve, windowBytes = Infinity } = options;
-  const fs = reserve?.backing(plainFs) ?? plainFs;
+  const fs = reserve?.wrapFileSystem(plainFs) ?? plainFs;
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
@@ -206,7 +206,7 @@ export async function openServerStorage(
     // Startup does not wait for free space: it deletes the held files, and fails if that is not enough.
     const { whenFull } = options;
     let isOpen = false;
-    const drawOrWait: WhenFull = async (error) => {
+    const drawOrWait: DiskFullHandler = async (error) => {
       if (reserve !== undefined && (await reserve.draw(error))) return;
       if (!isOpen && !replacedFiles.isEmpty && !lacksDescriptors(error)) return replacedFiles.sweep();
       if (!isOpen || whenFull === undefined) throw error;
@@ -222,23 +222,24 @@ export async function openServerStorage(
     await clearLeftOvers(fs, files, { ...leftOvers, names: names.filter((name) => !held.includes(name)) });
     await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
-    const known = await commitFiles.take(found.terms);
+    const known = await commitFiles.consumeAtStart(found.terms);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
-    const saveNames: LogParts["saveNames"] = (log, syncNamed) => stateFile.save({ log }, syncNamed);
+    const saveNames: DiskLogDependencies["saveNames"] = (log, syncNamed) =>
+      stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
       { fs: retryingFs, readingFs: fs, directory, owner: identity, replaced: replacedFiles, saveNames },
       found,
       options,
     );
     const commitIndex = Math.max(known.committed?.index ?? 0, snapshot?.info.position.index ?? 0);
-    const saved = await orClose(log, () => loadWindow(log, directory, found, commitIndex, windowBytes));
-    const endMark = await orClose(log, () =>
+    const saved = await closeOnError(log, () => loadWindow(log, directory, found, commitIndex, windowBytes));
+    const endMark = await closeOnError(log, () =>
       EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
     await copyState(state);
     // Sync even if nothing has changed: the previous process may have been killed right after deleting the stop mark.
-    await orClose(log, () => orClose(endMark, () => fs.syncDirectory(directory)));
+    await closeOnError(log, () => closeOnError(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
     return {
@@ -316,8 +317,8 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Me
 async function writeFirstSnapshot(
   fs: FileSystem,
   { directory }: ServerFiles,
-  { clusterId }: Identity,
-  { position, configuration, state }: NonNullable<Beginning["snapshot"]>,
+  { clusterId }: ServerIdentity,
+  { position, configuration, state }: NonNullable<InitialServerState["snapshot"]>,
 ): Promise<Pick<ServerState, "snapshot" | "segments">> {
   assert(state.appliedIndex === position.index, "a snapshot is the state at its position");
   const name = snapshotName(position.index);
@@ -340,10 +341,10 @@ async function writeFirstSnapshot(
 }
 
 /** Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
-export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<Lock> {
+export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<FileLock> {
   const lock = await fs.lock(files.lock);
   if (lock !== null) return lock;
-  throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);
+  throw unusableFileError(files.directory, `another process has locked it; stop server ${serverId} first`);
 }
 
 /** Durably deletes the marker files among `names`, the listing of the server's directory. */

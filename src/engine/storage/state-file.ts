@@ -29,26 +29,26 @@ import { crc32 } from "node:zlib";
 
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { replaceFile, type SyncNamed } from "./fs/durable-files.ts";
+import { replaceFile, type SyncReferencedFiles } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
-import { corrupted, unusable, wrongFormat } from "./refusal.ts";
+import { corruptFileError, unusableFileError, wrongFormat } from "./refusal.ts";
 import { FORMAT, serverFiles, stateFileServer, STATE_COPY } from "./server-files.ts";
-import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
-import { isDamage, nullIfExpected } from "../../base/errors.ts";
-import { outcomeOf } from "./read-outcome.ts";
-import type { Identity } from "./identity.ts";
+import { formatOf, NEWEST_FORMAT, versionAt, type VersionRaiseIndexes } from "./raised-format.ts";
+import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
+import { tryRead } from "./read-outcome.ts";
+import type { ServerIdentity } from "./identity.ts";
 
 export interface ServerState {
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** The name of the snapshot file in use; null if there is none. */
   readonly snapshot: string | null;
   /** The names of the files that make up the log, in order. */
   readonly log: readonly string[];
   /** The log indexes at which the cluster version was raised; absent at the first version. */
-  readonly raisedAt?: RaisedAt | undefined;
+  readonly raisedAt?: VersionRaiseIndexes | undefined;
   /** The numbers of the snapshot's segments, in its order. Absent if the keys are in the snapshot file itself. */
   readonly segments?: readonly number[] | undefined;
 }
@@ -84,7 +84,7 @@ export class StateFile {
   }
 
   /** Replaces these parts of the content. They are durable when this resolves. */
-  async save(changes: Partial<ServerState>, syncNamed?: SyncNamed): Promise<void> {
+  async save(changes: Partial<ServerState>, syncNamed?: SyncReferencedFiles): Promise<void> {
     const next = { ...this.#current, ...changes };
     this.#isSaving = true;
     await replaceFile(this.#fs, this.path, encodeStateFile(next), syncNamed);
@@ -102,7 +102,7 @@ export async function writeStateCopy(fs: FileSystem, directory: string, state: S
 /** Resolves to null if the copy is missing or damaged. Rejects if it cannot be read. */
 export async function readStateCopy(fs: FileSystem, directory: string): Promise<ServerState | null> {
   const bytes = (await fs.readFile(`${directory}/${STATE_COPY}`)) ?? new Uint8Array();
-  const copy = await outcomeOf(async () => decodeStateFile(STATE_COPY, bytes));
+  const copy = await tryRead(async () => decodeStateFile(STATE_COPY, bytes));
   return copy.kind === "intact" ? copy.value : null;
 }
 
@@ -134,7 +134,7 @@ export function encodeStateFile({
 
 /** Reads the content back. Throws RaftKvError "corruption", or "failedPrecondition" for a file of another format. */
 export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
-  if (bytes.length === 0) throw corrupted(path, 0, "the file is empty");
+  if (bytes.length === 0) throw corruptFileError(path, 0, "the file is empty");
   const { checksum, ...fields } = parseObject(path, bytes);
   const { format } = fields;
   if (
@@ -143,7 +143,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
     !fitsKnownFormat(fields, checksum)
   )
     throw wrongFormat(path, format, NEWEST_FORMAT);
-  if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
+  if (checksum !== checksumOf(fields)) throw corruptFileError(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
   return {
     identity,
@@ -160,7 +160,7 @@ export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null
   try {
     return decodeStateFile(path, bytes);
   } catch (error) {
-    if (isDamage(error)) return null;
+    if (isCorruptionError(error)) return null;
     throw error;
   }
 }
@@ -170,8 +170,8 @@ export function stateOrNull(path: string, bytes: Uint8Array): ServerState | null
  * atomically. Rejects with RaftKvError as decodeStateFile, and with
  * "failedPrecondition" for a file that has another server's name.
  */
-export async function readIdentities(fs: FileSystem, stateDir: string): Promise<readonly Identity[]> {
-  const identities: Identity[] = [];
+export async function readIdentities(fs: FileSystem, stateDir: string): Promise<readonly ServerIdentity[]> {
+  const identities: ServerIdentity[] = [];
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
     const serverId = stateFileServer(name);
     if (serverId === null) continue;
@@ -180,7 +180,7 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
     if (bytes === null) continue;
     const { identity } = decodeFormat1State(path, bytes) ?? decodeStateFile(path, bytes);
     if (identity.serverId !== serverId) {
-      throw unusable(path, `belongs to server ${identity.serverId}, not to server ${serverId}`);
+      throw unusableFileError(path, `belongs to server ${identity.serverId}, not to server ${serverId}`);
     }
     identities.push(identity);
   }
@@ -189,7 +189,7 @@ export async function readIdentities(fs: FileSystem, stateDir: string): Promise<
 
 /** The fields as they are in the file; none of them is known to be right before the checksum is. */
 interface StateFileFields extends Omit<ServerState, "raisedAt"> {
-  readonly raisedAt?: LogIndex | RaisedAt;
+  readonly raisedAt?: LogIndex | VersionRaiseIndexes;
   readonly format: number;
   readonly checksum: string;
 }
@@ -199,7 +199,7 @@ function parseObject(path: string, bytes: Uint8Array): StateFileFields {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
     return { ...JSON.parse(text) };
   } catch {
-    throw corrupted(path, null, "the file is not JSON");
+    throw corruptFileError(path, null, "the file is not JSON");
   }
 }
 

@@ -9,16 +9,16 @@ import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
 import type { SegmentList } from "../kv/store/segment-loader.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
-import type { FileSum } from "../kv/store/value-segment.ts";
+import type { SizeAndChecksum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
 import type { ReplacedFiles } from "./retention/replaced-files.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
-import type { ValueName, Copy } from "../kv/damaged-values.ts";
-import type { Identity } from "./identity.ts";
+import type { ValueIdentity, CopyLookup } from "../kv/damaged-values.ts";
+import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
-export const NEW_CLUSTER: Pick<Identity, "longIds" | "firstVersion"> = {
+export const NEW_CLUSTER: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
   longIds: NEW_LONG_IDS,
   firstVersion: SUPPORTED_VERSION,
 };
@@ -30,13 +30,13 @@ export function sharedIdentity({
 }: {
   readonly longIds?: LongIds | null | undefined;
   readonly firstVersion?: number | undefined;
-}): Pick<Identity, "longIds" | "firstVersion"> {
+}): Pick<ServerIdentity, "longIds" | "firstVersion"> {
   return { ...(longIds ? { longIds } : {}), ...(firstVersion ? { firstVersion } : {}) };
 }
 
 /** What a server finds in its files when it starts. */
-export interface Recovered {
-  readonly identity: Identity;
+export interface RecoveredStorage {
+  readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** The snapshot in use; null if the log starts from an empty state. */
   readonly snapshot: SnapshotContent | null;
@@ -58,7 +58,7 @@ export interface SnapshotContent {
   /** The snapshot's segments; null if the keys are in the snapshot file itself. */
   readonly segmentList: SegmentList | null;
   /** The size and checksum of the snapshot file, without the segments. */
-  readonly file: FileSum;
+  readonly file: SizeAndChecksum;
 }
 
 /** The files of a running server. `persist` takes one call at a time; the snapshot calls may run beside it. */
@@ -102,7 +102,7 @@ export interface Storage {
    */
   writeBack(minBytes: number): Promise<void>;
   /** Looks for a copy of a damaged value in the log and the set-aside files. Returns "unknown" while the search runs. */
-  spareCopy(name: ValueName): Copy;
+  spareCopy(name: ValueIdentity): CopyLookup;
   /** Checks the next chunk of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
   /** Whether any segment of the store or of the current checkpoint is damaged. */

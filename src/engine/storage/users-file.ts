@@ -17,18 +17,18 @@ import type { SmallFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
-import { succeeds } from "./read-outcome.ts";
-import type { Identity } from "./identity.ts";
+import { readsIntact } from "./read-outcome.ts";
+import type { ServerIdentity } from "./identity.ts";
 
 /** The server that a users file belongs to. */
-type Owner = Pick<Identity, "clusterId" | "serverId">;
+type Owner = Pick<ServerIdentity, "clusterId" | "serverId">;
 
 interface Content {
   readonly clusterId: string;
   readonly users: readonly (readonly [AuthSection, readonly unknown[]])[];
 }
 
-interface Saved {
+interface SavedUsers {
   readonly clusterId: string;
   readonly auth: AuthState;
 }
@@ -80,8 +80,8 @@ export async function latestUsers(
 }
 
 /** Returns a server's file for the scrubber. `save` writes it again, and never rejects. */
-export function scrubbedUsers(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
-  const isIntact = (): Promise<boolean> => succeeds(() => read(fs, path));
+export function usersFileForScrubber(fs: FileSystem, path: string, save: () => Promise<void>): SmallFile {
+  const isIntact = (): Promise<boolean> => readsIntact(() => read(fs, path));
   return { path, isDamaged: async () => !(await isIntact()), rewrite: () => save().then(isIntact) };
 }
 
@@ -89,7 +89,7 @@ export function usersPath(stateDir: string, serverId: number): string {
   return `${stateDir}/users_${serverId}.jsonl`;
 }
 
-async function read(fs: FileSystem, path: string): Promise<Saved | null> {
+async function read(fs: FileSystem, path: string): Promise<SavedUsers | null> {
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
   const saved = decode(Buffer.from(bytes));
@@ -97,7 +97,7 @@ async function read(fs: FileSystem, path: string): Promise<Saved | null> {
   throw new RaftKvError("corruption", `${path} is damaged: delete it if another server has the same users`);
 }
 
-function decode(bytes: Buffer): Saved | null {
+function decode(bytes: Buffer): SavedUsers | null {
   const json = decodeTextRecord(bytes, 0, bytes.length - 1);
   if (json === null) return null;
   // The checksum matches, so RaftKV wrote the record, and its shape needs no validation.

@@ -21,7 +21,7 @@ export class ClientPin {
   #unpin: (() => void) | null;
   #timer: Timer | null = null;
   #overdueChecks = 0;
-  readonly #giveWay = (): void => this.release();
+  readonly #onEvict = (): void => this.release();
 
   /** Pins a revision of the present store. Without a clock, the pin does not expire. */
   constructor(
@@ -33,7 +33,7 @@ export class ClientPin {
     this.#machine = machine;
     this.#clock = clock;
     this.#revision = revision;
-    this.#unpin = this.store.pin(revision, this.#giveWay);
+    this.#unpin = this.store.pin(revision, this.#onEvict);
     this.#planCheck();
   }
 
@@ -46,7 +46,7 @@ export class ClientPin {
   moveTo(revision: Revision): void {
     const unpin = this.#unpin;
     if (unpin === null) return;
-    this.#unpin = this.store.pin(revision, this.#giveWay);
+    this.#unpin = this.store.pin(revision, this.#onEvict);
     unpin();
     this.#revision = revision;
   }

@@ -36,11 +36,11 @@ export class RangeIndex<T> {
     this.#priority ^= this.#priority >>> 17;
     this.#priority ^= this.#priority << 5;
     const node = { start, end, value, priority: this.#priority, left: null, right: null, highestEnd: end };
-    this.#root = inserted(this.#root, node);
+    this.#root = insertNode(this.#root, node);
   }
 
   delete(range: KeyRange): void {
-    this.#root = without(this.#root, range);
+    this.#root = removeNode(this.#root, range);
   }
 
   /** Calls `found` for each range that contains the key. It must not change the index. */
@@ -69,42 +69,42 @@ function findBelow<T>(top: Node<T> | null, key: ByteString, found: (value: T) =>
   }
 }
 
-function inserted<T>(top: Node<T> | null, node: Node<T>): Node<T> {
+function insertNode<T>(top: Node<T> | null, node: Node<T>): Node<T> {
   if (top === null) return node;
   const [side, other] = compare(node, top) < 0 ? (["left", "right"] as const) : (["right", "left"] as const);
-  const child = inserted(top[side], node);
+  const child = insertNode(top[side], node);
   top[side] = child;
-  if (child.priority <= top.priority) return updated(top);
+  if (child.priority <= top.priority) return updateHighestEnd(top);
   top[side] = child[other];
-  child[other] = updated(top);
-  return updated(child);
+  child[other] = updateHighestEnd(top);
+  return updateHighestEnd(child);
 }
 
-function without<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
+function removeNode<T>(top: Node<T> | null, range: KeyRange): Node<T> | null {
   if (top === null) return null;
   const order = compare(range, top);
   if (order === 0) return merged(top.left, top.right);
-  if (order < 0) top.left = without(top.left, range);
-  else top.right = without(top.right, range);
-  return updated(top);
+  if (order < 0) top.left = removeNode(top.left, range);
+  else top.right = removeNode(top.right, range);
+  return updateHighestEnd(top);
 }
 
 function merged<T>(left: Node<T> | null, right: Node<T> | null): Node<T> | null {
   if (left === null || right === null) return left ?? right;
   if (left.priority > right.priority) {
     left.right = merged(left.right, right);
-    return updated(left);
+    return updateHighestEnd(left);
   }
   right.left = merged(left, right.left);
-  return updated(right);
+  return updateHighestEnd(right);
 }
 
-function updated<T>(node: Node<T>): Node<T> {
-  node.highestEnd = higher(higher(node.end, node.left), node.right);
+function updateHighestEnd<T>(node: Node<T>): Node<T> {
+  node.highestEnd = maxEnd(maxEnd(node.end, node.left), node.right);
   return node;
 }
 
-function higher<T>(end: End, node: Node<T> | null): End {
+function maxEnd<T>(end: End, node: Node<T> | null): End {
   return end !== null && node !== null && isBefore(end, node.highestEnd) ? node.highestEnd : end;
 }
 

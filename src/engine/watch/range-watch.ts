@@ -3,7 +3,7 @@ import type { Revision } from "../kv/key-version.ts";
 import { Pace, type Steps } from "../kv/steps.ts";
 import { ChangeList } from "./change-list.ts";
 import type { ClientPin } from "./client-pin.ts";
-import type { Watch, WatchHub } from "./watch-hub.ts";
+import type { HubWatch, WatchHub } from "./watch-hub.ts";
 
 /** The client of a watch. */
 export interface WatchReceiver {
@@ -20,7 +20,7 @@ export interface WatchReceiver {
 }
 
 /** Sends each change of a range once, in order, from a revision on. While it is behind, it reads the history. */
-export class RangeWatch implements Watch {
+export class RangeWatch implements HubWatch {
   readonly range: KeyRange;
   readonly #hub: WatchHub;
   readonly #receiver: WatchReceiver;
@@ -53,7 +53,7 @@ export class RangeWatch implements Watch {
   }
 
   /** Whether the client has got all changes up to `revision`, and its watch does not begin later. */
-  knows(revision: Revision): boolean {
+  isSyncedTo(revision: Revision): boolean {
     return this.#state === "inStep" && this.#next <= revision + 1;
   }
 
@@ -110,11 +110,11 @@ export class RangeWatch implements Watch {
       this.#state = "inStep";
       this.#hub.add(this);
       this.#receiver.caughtUp();
-    } else this.#receiver.whenDrained(() => this.#readOn());
+    } else this.#receiver.whenDrained(() => this.#catchUpStep());
   }
 
   /** Runs one step of catching up from the history, unless that was compacted meanwhile. */
-  #readOn(): void {
+  #catchUpStep(): void {
     if (this.#state !== "behind") return;
     if (!this.#isCompacted()) {
       this.#reading ??= this.#sendPart();

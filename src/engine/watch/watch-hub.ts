@@ -22,9 +22,9 @@ import { RangeIndex } from "./range-index.ts";
 const MAX_SLICE_BYTES = 512 * 1024;
 
 /** In a step's budget, notifying one watch counts as this many keys. */
-const WATCH_KEYS = 16;
+const NOTIFY_COST_KEYS = 16;
 
-export interface Watch {
+export interface HubWatch {
   readonly range: KeyRange;
   /**
    * Delivers whole revisions up to `revision` to a synced watch. The list is shared with other watches. It may include
@@ -36,16 +36,16 @@ export interface Watch {
 }
 
 /** Runs tasks in later turns. */
-export interface Turns {
+export interface WatchScheduler {
   readonly clock: Pick<Clock, "setTimer">;
   add(task: { run(): void }, owner: object): void;
 }
 
 /** The watches on one key range. */
-type Watches = Set<Watch>;
+type Watches = Set<HubWatch>;
 
 /** A delivery in progress, and the store whose changes it reads. */
-interface Telling {
+interface Delivery {
   readonly store: StoreReader;
   readonly steps: Steps<void>;
 }
@@ -58,31 +58,31 @@ export class WatchHub {
   readonly onLoad = new Set<() => void>();
   #loads: number;
   readonly #machine: StateReader;
-  readonly #turns: Turns | null;
+  readonly #turns: WatchScheduler | null;
   readonly #index = new RangeIndex<Watches>();
   /** All changes up to this revision have been delivered. */
-  #toldRevision: Revision;
-  #telling: Telling | null = null;
+  #deliveredRevision: Revision;
+  #delivery: Delivery | null = null;
   readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
 
   /** `maxSliceBytes`: how much a watch sends at once. A revision is never split. Without `turns`, all steps are taken at once. */
-  constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: Turns | null = null) {
+  constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: WatchScheduler | null = null) {
     this.#machine = machine;
     this.#turns = turns;
     this.maxSliceBytes = maxSliceBytes;
-    this.#toldRevision = machine.revision;
+    this.#deliveredRevision = machine.revision;
     this.#loads = machine.clusterInfo.standby?.loads ?? 0;
   }
 
   /** Registers a watch as synced. It must already have received every change in the store. */
-  add(watch: Watch): void {
+  add(watch: HubWatch): void {
     const same = this.#index.get(watch.range);
     if (same?.has(watch) !== true) this.counts.inStep += 1;
     if (same === null) this.#index.add(watch.range, new Set([watch]));
     else same.add(watch);
   }
 
-  remove(watch: Watch): void {
+  remove(watch: HubWatch): void {
     const same = this.#index.get(watch.range);
     if (same?.delete(watch) === true) this.counts.inStep -= 1;
     if (same?.size === 0) this.#index.delete(watch.range);
@@ -94,7 +94,7 @@ export class WatchHub {
 
   /** The last revision delivered to all synced watches. */
   get revision(): Revision {
-    return this.#toldRevision;
+    return this.#deliveredRevision;
   }
 
   /** Keeps the changes from a revision on, and the versions that they have replaced, for a client. */
@@ -103,8 +103,8 @@ export class WatchHub {
   }
 
   /** Calls `action` once the store's current revision has been delivered to all synced watches. */
-  whenTold(action: () => void): void {
-    if (this.#toldRevision >= this.store.revision) action();
+  whenDelivered(action: () => void): void {
+    if (this.#deliveredRevision >= this.store.revision) action();
     else this.#waiting.push([this.store.revision, action]);
   }
 
@@ -113,54 +113,54 @@ export class WatchHub {
     const { store } = this;
     const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
     if (loads !== this.#loads) this.#loaded(loads);
-    if (this.#telling !== null || store.revision === this.#toldRevision) return;
-    if (this.#index.isEmpty) return this.#told(store.revision);
-    this.#telling = { store, steps: this.#tell(store) };
+    if (this.#delivery !== null || store.revision === this.#deliveredRevision) return;
+    if (this.#index.isEmpty) return this.#markDelivered(store.revision);
+    this.#delivery = { store, steps: this.#deliver(store) };
     this.#step();
   }
 
   #loaded(loads: number): void {
     this.#loads = loads;
-    this.#telling?.steps.return();
-    this.#telling = null;
+    this.#delivery?.steps.return();
+    this.#delivery = null;
     for (const endWatches of this.onLoad) endWatches();
-    this.#toldRevision = this.store.revision;
+    this.#deliveredRevision = this.store.revision;
     for (const [, action] of this.#waiting.splice(0)) action();
   }
 
   #step(): void {
-    while (this.#telling !== null) {
-      if (this.#telling.store !== this.store) {
-        this.#telling.steps.return();
-        this.#telling = null;
+    while (this.#delivery !== null) {
+      if (this.#delivery.store !== this.store) {
+        this.#delivery.steps.return();
+        this.#delivery = null;
         return this.applied();
       }
-      if (this.#telling.steps.next().done === true) this.#telling = null;
+      if (this.#delivery.steps.next().done === true) this.#delivery = null;
       else if (this.#turns !== null) return this.#turns.add({ run: () => this.#step() }, this);
     }
   }
 
-  *#tell(store: StoreReader): Steps<void> {
+  *#deliver(store: StoreReader): Steps<void> {
     const pace = new Pace(store.stepKeys);
     // After a snapshot from the leader, the next undelivered changes may already be compacted.
-    const hasGap = this.#toldRevision + 1 < store.compactedRevision;
-    let unpin = store.pin(this.#toldRevision);
+    const hasGap = this.#deliveredRevision + 1 < store.compactedRevision;
+    let unpin = store.pin(this.#deliveredRevision);
     try {
       if (hasGap) yield* this.#removeAll(store.revision, pace);
-      while (this.#toldRevision < store.revision) {
-        const concerned = new Map<Watches, ChangeList>();
-        const revision = yield* this.#match(store, concerned, pace);
-        for (const [watches, changes] of concerned) {
+      while (this.#deliveredRevision < store.revision) {
+        const changesByWatches = new Map<Watches, ChangeList>();
+        const revision = yield* this.#match(store, changesByWatches, pace);
+        for (const [watches, changes] of changesByWatches) {
           // Iterate over a copy, because a Set would yield a watch again if it is removed and re-added meanwhile.
           for (const watch of Array.from(watches)) {
             if (watches.has(watch)) watch.changed(changes, revision);
-            if (pace.spend(WATCH_KEYS)) yield;
+            if (pace.spend(NOTIFY_COST_KEYS)) yield;
           }
           if (pace.spend(changes.length)) yield;
         }
         unpin();
         unpin = store.pin(revision);
-        this.#told(revision);
+        this.#markDelivered(revision);
       }
     } finally {
       unpin();
@@ -168,13 +168,13 @@ export class WatchHub {
   }
 
   /** Finds the watches of the next changes: whole revisions, up to a limit. Returns the last revision. */
-  *#match(store: StoreReader, concerned: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
+  *#match(store: StoreReader, changesByWatches: Map<Watches, ChangeList>, pace: Pace): Steps<Revision> {
     const { history, revision } = store;
-    let change = history.firstFrom(this.#toldRevision + 1);
+    let change = history.firstFrom(this.#deliveredRevision + 1);
     let [bytes, last, matches] = [0, 0, 0];
     const found = (watches: Watches): void => {
-      let changes = concerned.get(watches);
-      if (changes === undefined) concerned.set(watches, (changes = new ChangeList(store)));
+      let changes = changesByWatches.get(watches);
+      if (changes === undefined) changesByWatches.set(watches, (changes = new ChangeList(store)));
       changes.add(change);
       matches += 1;
     };
@@ -199,14 +199,14 @@ export class WatchHub {
         if (!watches.has(watch)) continue;
         this.remove(watch);
         watch.fellBehind();
-        if (pace.spend(WATCH_KEYS)) yield;
+        if (pace.spend(NOTIFY_COST_KEYS)) yield;
       }
     }
-    this.#told(revision);
+    this.#markDelivered(revision);
   }
 
-  #told(revision: Revision): void {
-    this.#toldRevision = revision;
+  #markDelivered(revision: Revision): void {
+    this.#deliveredRevision = revision;
     while ((this.#waiting[0]?.[0] ?? Infinity) <= revision) this.#waiting.shift()?.[1]();
   }
 }

@@ -26,7 +26,7 @@ import {
   PAGE_BYTES,
   TreeLayout,
   type Entries,
-  type Entry,
+  type BoltEntry,
   type Nodes,
   type TreeNode,
 } from "./tree-layout.ts";
@@ -44,10 +44,10 @@ export interface FileChunk {
 const CHUNK_BYTES = 256 * 1024;
 
 /** The page id of the (empty) freelist. Without a freelist, bbolt would scan the whole file on opening it. */
-const FREELIST = 2;
+const FREELIST_PAGE_ID = 2;
 const FIRST_TREE_PAGE = 3;
 
-export function entryOf(key: ByteString, value: Uint8Array): Entry {
+export function boltEntryOf(key: ByteString, value: Uint8Array): BoltEntry {
   return {
     keyBytes: key.length,
     valueBytes: value.length,
@@ -73,7 +73,7 @@ export function* bboltFile(
   }
   const out = new PageBuffer(counted.nextPage * PAGE_BYTES);
   for (const page of [0, 1]) writeMeta(out.add(1), page, root, counted.nextPage);
-  writeHeader(out.add(1).fill(0), FREELIST, 1, FREELIST_PAGE, 0);
+  writeHeader(out.add(1).fill(0), FREELIST_PAGE_ID, 1, FREELIST_PAGE, 0);
 
   const filled = new TreeLayout(FIRST_TREE_PAGE, new Pace(stepKeys, nowMs));
   for (const node of nodesOf(buckets, filled)) {
@@ -81,7 +81,7 @@ export function* bboltFile(
       yield null;
       continue;
     }
-    if (!out.hasRoomFor(node.pages)) yield* out.take();
+    if (!out.hasSpaceFor(node.pages)) yield* out.take();
     // The root bucket comes last, and is one leaf.
     writeNode(out.add(node.pages), node, node.page === root ? BUCKET_ELEMENT : 0);
   }
@@ -92,11 +92,11 @@ export function* bboltFile(
 }
 
 function* nodesOf(buckets: Buckets, layout: TreeLayout): Nodes<void> {
-  const roots: Entry[] = [];
+  const roots: BoltEntry[] = [];
   for (const [name, entries] of Object.entries(buckets).toSorted(([a], [b]) => (a < b ? -1 : 1))) {
     const header = Buffer.alloc(BUCKET_HEADER_BYTES);
     header.writeBigUInt64LE(BigInt(yield* layout.tree(entries())));
-    roots.push(entryOf(name, header));
+    roots.push(boltEntryOf(name, header));
   }
   yield* layout.tree(roots);
 }
@@ -111,7 +111,7 @@ class PageBuffer {
     this.#remainingBytes = fileBytes;
   }
 
-  hasRoomFor(pages: number): boolean {
+  hasSpaceFor(pages: number): boolean {
     return this.#used + pages * PAGE_BYTES <= this.#bytes.length;
   }
 
@@ -147,7 +147,7 @@ function writeMeta(target: Buffer, page: number, root: number, pages: number): v
   meta.writeUInt32LE(FILE_VERSION, META.version);
   meta.writeUInt32LE(PAGE_BYTES, META.pageSize);
   meta.writeBigUInt64LE(BigInt(root), META.root);
-  meta.writeBigUInt64LE(BigInt(FREELIST), META.freelist);
+  meta.writeBigUInt64LE(BigInt(FREELIST_PAGE_ID), META.freelist);
   meta.writeBigUInt64LE(BigInt(pages), META.pages);
   // bbolt writes the meta of an even transaction to page 0.
   meta.writeBigUInt64LE(BigInt(2 + page), META.transaction);

@@ -74,11 +74,11 @@ export class BoltReader {
     this.#meta = this.#latestMeta();
     const size = this.#meta.pages * this.#meta.pageBytes;
     if (file.size < size)
-      throw this.damaged(file.size, `the file is cut short: it should have ${size} bytes`);
-    const visited = this.#noPages();
+      throw this.corruptionError(file.size, `the file is cut short: it should have ${size} bytes`);
+    const visited = this.#newPageBitmap();
     for (const item of this.#walk(this.#readNode(this.#meta.root, 0, visited), visited)) {
       if (!item.isBucket || item.value.length < BUCKET_HEADER_BYTES)
-        throw this.damaged(item.offset, "this is not a bucket");
+        throw this.corruptionError(item.offset, "this is not a bucket");
       this.#buckets.set(item.key.toString("latin1"), item);
     }
   }
@@ -97,7 +97,7 @@ export class BoltReader {
     const item = this.#buckets.get(bucket);
     if (item === undefined) return [];
     const { value, offset } = item;
-    const [root, visited] = [Number(value.readBigUInt64LE()), this.#noPages()];
+    const [root, visited] = [Number(value.readBigUInt64LE()), this.#newPageBitmap()];
     if (root !== 0) return this.#walk(this.#readNode(root, offset, visited), visited);
     const inline = { bytes: value.subarray(BUCKET_HEADER_BYTES), offset: offset + BUCKET_HEADER_BYTES };
     return this.#walk(inline, visited);
@@ -112,11 +112,11 @@ export class BoltReader {
   /** Fills `target[at..at+length)` with the bytes from `offset` on. */
   readInto(target: Buffer, at: number, length: number, offset: number): void {
     const count = this.file.readInto(target, at, length, offset);
-    if (count < length) throw this.damaged(offset + count, "the file is cut short");
+    if (count < length) throw this.corruptionError(offset + count, "the file is cut short");
   }
 
   /** Returns a "corruption" error. `offset` is null if the corruption has no single location. */
-  damaged(offset: number | null, what: string): RaftKvError {
+  corruptionError(offset: number | null, what: string): RaftKvError {
     const place = offset === null ? this.path : `${this.path}: byte ${offset}`;
     return new RaftKvError("corruption", `${place}: ${what}. Use another copy, or save a new snapshot`);
   }
@@ -155,13 +155,13 @@ export class BoltReader {
     if (meta.readUInt32BE(META.magic) === MAGIC)
       throw unsupported('a big-endian machine wrote it: copy the keys with "etcdctl make-mirror"');
     if (meta.readUInt32LE(META.magic) !== MAGIC || meta.readBigUInt64LE(META.checksum) !== metaChecksum(meta))
-      throw this.damaged(offset, "this meta page is damaged");
+      throw this.corruptionError(offset, "this meta page is damaged");
     const version = meta.readUInt32LE(META.version);
     if (version !== FILE_VERSION)
       throw unsupported(`it has version ${version} of bbolt, not ${FILE_VERSION}`);
     const pageBytes = meta.readUInt32LE(META.pageSize);
     if (pageBytes < MIN_PAGE_BYTES || (offset > 0 && pageBytes !== offset))
-      throw this.damaged(offset, `a page cannot have ${pageBytes} bytes`);
+      throw this.corruptionError(offset, `a page cannot have ${pageBytes} bytes`);
     return {
       pageBytes,
       pages: Number(meta.readBigUInt64LE(META.pages)),
@@ -171,24 +171,25 @@ export class BoltReader {
   }
 
   /** Returns an empty bitmap with one bit per page. */
-  #noPages(): Uint8Array {
+  #newPageBitmap(): Uint8Array {
     return new Uint8Array(Math.ceil(this.#meta.pages / 8));
   }
 
   /** Reads page `id` with its overflow pages. `from` is the file offset of the reference to it, for error messages. */
   #readNode(id: number, from: number, visited: Uint8Array): Node {
     const { pageBytes, pages } = this.#meta;
-    if (id < 2 || id >= pages) throw this.damaged(from, `there is no page ${id}`);
+    if (id < 2 || id >= pages) throw this.corruptionError(from, `there is no page ${id}`);
     const offset = id * pageBytes;
     const first = this.#readPages(offset, pageBytes);
-    if (Number(first.readBigUInt64LE(PAGE.id)) !== id) throw this.damaged(offset, `this is not page ${id}`);
+    if (Number(first.readBigUInt64LE(PAGE.id)) !== id)
+      throw this.corruptionError(offset, `this is not page ${id}`);
     const count = 1 + first.readUInt32LE(PAGE.overflow);
     if (id + count > pages || count * pageBytes > MAX_NODE_BYTES)
-      throw this.damaged(offset, `page ${id} is too long`);
+      throw this.corruptionError(offset, `page ${id} is too long`);
     for (let page = id; page < id + count; page++) {
       const [at, bit] = [Math.floor(page / 8), 1 << (page % 8)];
       const bits = visited[at] ?? 0;
-      if ((bits & bit) !== 0) throw this.damaged(from, `page ${page} is used twice`);
+      if ((bits & bit) !== 0) throw this.corruptionError(from, `page ${page} is used twice`);
       visited[at] = bits | bit;
     }
     return { bytes: count === 1 ? first : this.#readPages(offset, count * pageBytes), offset };
@@ -205,10 +206,10 @@ export class BoltReader {
         const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT.keyLength);
         const end = middle + bytes.readUInt32LE(at + LEAF_ELEMENT.valueLength);
         if (at + bytes.readUInt32LE(at + LEAF_ELEMENT.position) !== start || end > bytes.length)
-          throw this.damaged(offset + at, "this element does not fit its page");
+          throw this.corruptionError(offset + at, "this element does not fit its page");
         const key = bytes.subarray(start, middle);
         if (last !== null && last.compare(key) >= 0)
-          throw this.damaged(offset + start, "this key is out of order");
+          throw this.corruptionError(offset + start, "this key is out of order");
         const isBucket = (bytes.readUInt32LE(at + LEAF_ELEMENT.flags) & BUCKET_ELEMENT) !== 0;
         yield { key, value: bytes.subarray(middle, end), offset: offset + middle, isBucket };
         [last, start] = [key, end];
@@ -218,7 +219,7 @@ export class BoltReader {
 
   *#leaves(node: Node, visited: Uint8Array, depth: number): Generator<Node, void, undefined> {
     const { bytes, offset } = node;
-    const wrong = (): RaftKvError => this.damaged(offset, "this is not a page of a tree");
+    const wrong = (): RaftKvError => this.corruptionError(offset, "this is not a page of a tree");
     if (bytes.length < PAGE_HEADER_BYTES || depth > MAX_DEPTH) throw wrong();
     const [flags, count] = [bytes.readUInt16LE(PAGE.flags), bytes.readUInt16LE(PAGE.count)];
     const elementsEnd = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;

@@ -15,12 +15,12 @@ export const PAGE_BYTES = 4096;
 const MAX_EMPTY_SHARE = 1 / 32;
 
 /** The fan-out of a branch: this many revision keys fit into one page. */
-const CHILDREN = 119;
+const BRANCH_FANOUT = 119;
 /** bbolt panics when it deletes from the only child of a branch. */
 const MIN_CHILDREN = 2;
 
 /** A key and its value, which are written straight into a page. */
-export interface Entry {
+export interface BoltEntry {
   readonly keyBytes: number;
   readonly valueBytes: number;
   writeKey(target: Buffer, at: number): void;
@@ -28,17 +28,17 @@ export interface Entry {
 }
 
 /** Entries in key order. A null marks a point at which the work may yield to the event loop. */
-export type Entries = Iterable<Entry | null>;
+export type Entries = Iterable<BoltEntry | null>;
 
-export interface Child {
-  readonly first: Entry;
+export interface BranchChild {
+  readonly first: BoltEntry;
   readonly page: number;
 }
 
 /** A node takes `pages` pages from `page` on. */
 export type TreeNode = { readonly page: number; readonly pages: number } & (
-  | { readonly kind: "leaf"; readonly entries: readonly Entry[] }
-  | { readonly kind: "branch"; readonly children: readonly Child[] }
+  | { readonly kind: "leaf"; readonly entries: readonly BoltEntry[] }
+  | { readonly kind: "branch"; readonly children: readonly BranchChild[] }
 );
 
 /** Yields nodes in page order, and null wherever the work may yield to the event loop. */
@@ -49,7 +49,7 @@ export class TreeLayout {
   readonly #pace: Pace;
   #nextPage: number;
   /** The nodes without a parent, from the leaves up. */
-  #levels: Child[][] = [];
+  #levels: BranchChild[][] = [];
 
   constructor(firstPage: number, pace: Pace) {
     this.#nextPage = firstPage;
@@ -63,7 +63,7 @@ export class TreeLayout {
   /** Yields the nodes of one tree, and returns its root page id. */
   *tree(entries: Entries): Nodes<number> {
     this.#levels = [];
-    let leaf: Entry[] = [];
+    let leaf: BoltEntry[] = [];
     let bytes = PAGE_HEADER_BYTES;
     for (const entry of entries) {
       if (entry === null || this.#pace.spend(1 / 4)) yield null;
@@ -87,28 +87,28 @@ export class TreeLayout {
     return root;
   }
 
-  *#leaf(entries: readonly Entry[], bytes: number): Nodes<void> {
+  *#leaf(entries: readonly BoltEntry[], bytes: number): Nodes<void> {
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "leaf", page, pages, entries };
     const [first] = entries;
     if (first !== undefined) yield* this.#add({ first, page }, 0);
   }
 
-  *#branch(children: readonly Child[], level: number): Nodes<void> {
+  *#branch(children: readonly BranchChild[], level: number): Nodes<void> {
     const bytes = children.reduce(
       (sum, { first }) => sum + ELEMENT_BYTES + first.keyBytes,
       PAGE_HEADER_BYTES,
     );
     const { page, pages } = this.#allocate(bytes);
     yield { kind: "branch", page, pages, children };
-    yield* this.#add({ first: (children[0] as Child).first, page }, level);
+    yield* this.#add({ first: (children[0] as BranchChild).first, page }, level);
   }
 
-  *#add(child: Child, level: number): Nodes<void> {
+  *#add(child: BranchChild, level: number): Nodes<void> {
     const children = (this.#levels[level] ??= []);
     children.push(child);
-    if (children.length === CHILDREN + MIN_CHILDREN)
-      yield* this.#branch(children.splice(0, CHILDREN), level + 1);
+    if (children.length === BRANCH_FANOUT + MIN_CHILDREN)
+      yield* this.#branch(children.splice(0, BRANCH_FANOUT), level + 1);
   }
 
   #allocate(bytes: number): { readonly page: number; readonly pages: number } {

@@ -32,11 +32,11 @@ export class AgentProcess {
   }
 
   /** Starts the agent, or restarts it if the members' addresses have changed. */
-  follow({ members }: Cluster): void {
+  setCluster({ members }: Cluster): void {
     const addresses = members.map(({ address }) => address).join();
     if (this.#isStopping || addresses === this.#addresses) return;
     this.#addresses = addresses;
-    void this.#retire();
+    void this.#stopChild();
     this.#start();
   }
 
@@ -46,7 +46,7 @@ export class AgentProcess {
     // A restart is pending, so start the agent now to let it archive the last writes.
     if (this.#restart !== null) this.#start();
     if (this.#restart !== null) clearTimeout(this.#restart);
-    await this.#retire();
+    await this.#stopChild();
   }
 
   #start(): void {
@@ -81,7 +81,7 @@ export class AgentProcess {
     this.#restart = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
   }
 
-  async #retire(): Promise<void> {
+  async #stopChild(): Promise<void> {
     const child = this.#child;
     this.#child = null;
     if (child === null) return;

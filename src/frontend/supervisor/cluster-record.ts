@@ -24,7 +24,7 @@ import { wrongFormat } from "../../engine/storage/refusal.ts";
 import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
 import { lazyShape, zod } from "../../base/shapes/lazy-shape.ts";
 
-export interface ClusterRecord {
+export interface SupervisedClusterRecord {
   readonly state: "starting" | "started";
   readonly clusterId: string;
   readonly members: Configuration;
@@ -61,7 +61,7 @@ export function clusterRecordPath(stateDirectory: string): string {
 export async function readClusterRecord(
   fs: FileSystem,
   stateDirectory: string,
-): Promise<ClusterRecord | null> {
+): Promise<SupervisedClusterRecord | null> {
   const path = clusterRecordPath(stateDirectory);
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
@@ -83,7 +83,7 @@ export async function readClusterRecord(
 export async function writeClusterRecord(
   fs: FileSystem,
   stateDirectory: string,
-  record: ClusterRecord,
+  record: SupervisedClusterRecord,
 ): Promise<void> {
   const commit = await prepareClusterRecord(fs, stateDirectory, record);
   await commit();
@@ -96,7 +96,7 @@ export async function writeClusterRecord(
 export async function prepareClusterRecord(
   fs: FileSystem,
   stateDirectory: string,
-  { state, clusterId, members }: ClusterRecord,
+  { state, clusterId, members }: SupervisedClusterRecord,
 ): Promise<() => Promise<void>> {
   const path = clusterRecordPath(stateDirectory);
   const temporary = temporaryPath(path);

@@ -21,9 +21,9 @@ import { ForceMark } from "../../server/lifecycle/facts/force-mark.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
-import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
 
@@ -31,7 +31,7 @@ import { forceNewCluster } from "../../server/lifecycle/steps/forcing.ts";
  * Performs the outstanding steps of --force-new-cluster. `forced` is null if the frontend was started without that
  * flag. The caller must hold the frontend lock. Errors come from findSurvivor, forceNewCluster and setServerAside.
  */
-export async function settleForcing(
+export async function completeForcedCluster(
   local: LocalServers,
   config: Config,
   forced: ForcedStart | null,
@@ -41,7 +41,7 @@ export async function settleForcing(
   const mark = new ForceMark(fs, stateDirectory, "frontend");
   if (forced === null) await mark.clear();
   else {
-    await mark.repeatRefusal();
+    await mark.throwIfRefusedBefore();
     if (mark.isSet) mark.logIgnored(logger);
     else await forceSurvivor(local, config, mark, forced, graceMs);
   }
@@ -106,12 +106,12 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
 }
 
 /** Returns the identities in the state files. Skips damaged and format-1 files, which cannot belong to a forced survivor. */
-async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly Identity[]> {
-  const identities: Identity[] = [];
+async function readableIdentities({ fs, stateDirectory }: LocalServers): Promise<readonly ServerIdentity[]> {
+  const identities: ServerIdentity[] = [];
   for (const id of await serversIn(fs, stateDirectory)) {
     const { stateFile } = serverFiles(stateDirectory, id);
     try {
-      identities.push(decodeStateFile(stateFile, await readNamed(fs, stateFile)).identity);
+      identities.push(decodeStateFile(stateFile, await readRequiredFile(fs, stateFile)).identity);
     } catch (error) {
       if (!(error instanceof RaftKvError)) throw error;
     }

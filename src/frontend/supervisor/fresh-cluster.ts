@@ -19,12 +19,12 @@ import { RETRY_WINDOW_CAPACITY } from "../../engine/kv/log-rules.ts";
 import { RetryWindow } from "../../engine/kv/retries/retry-window.ts";
 import { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { createServerStorage, type Beginning } from "../../engine/storage/server-storage.ts";
+import { createServerStorage, type InitialServerState } from "../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { latestUsers } from "../../engine/storage/users-file.ts";
 import type { LaunchedServer } from "./launcher.ts";
 import type { LocalServers } from "./local-servers.ts";
-import type { ServerProcess } from "./process-table.ts";
+import type { SupervisedProcess } from "./process-table.ts";
 import { moveServers, prepareReplacedCluster } from "./replaced-cluster.ts";
 import { eraseServers } from "./stopped-servers.ts";
 import { describeRoles, hasOneLeader } from "./server-statuses.ts";
@@ -98,7 +98,7 @@ export async function replaceCluster(
 }
 
 /** Starts servers again without waiting until they serve. */
-async function restart(local: LocalServers, stopped: readonly ServerProcess[]): Promise<void> {
+async function restart(local: LocalServers, stopped: readonly SupervisedProcess[]): Promise<void> {
   const running = await local.processes.find();
   for (const { id } of stopped) {
     if (running.some((server) => server.id === id)) continue;
@@ -124,7 +124,7 @@ async function createCluster(
     await eraseServers(local.fs, local.stateDirectory);
     for (const { id } of members) {
       const identity = { clusterId, serverId: id, members, ...NEW_CLUSTER };
-      await createServerStorage(local.fs, local.stateDirectory, identity, beginningWith(users, members));
+      await createServerStorage(local.fs, local.stateDirectory, identity, initialStateWith(users, members));
       launched.push(await local.launch(id));
     }
     const isLed = await waitUntil(deadline, async () => {
@@ -149,7 +149,7 @@ async function createCluster(
  * Returns what the servers of a new cluster start with. Users and roles are in a snapshot, so that each server knows them before it
  * serves its first call.
  */
-function beginningWith(auth: AuthState, configuration: Configuration): Beginning {
+function initialStateWith(auth: AuthState, configuration: Configuration): InitialServerState {
   if (auth.isInitial) return {};
   const position = { index: 1, term: 1 };
   const store = new RevisionStore();

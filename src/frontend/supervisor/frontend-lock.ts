@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
-import type { FileSystem, Lock } from "../../engine/storage/fs/file-system.ts";
+import type { FileSystem, FileLock } from "../../engine/storage/fs/file-system.ts";
 
 /**
  * `<state directory>/frontend.lock`, locked while a frontend supervises the servers of that directory. It keeps two
@@ -12,7 +12,7 @@ import type { FileSystem, Lock } from "../../engine/storage/fs/file-system.ts";
 export class FrontendLock {
   readonly #fs: FileSystem;
   readonly #stateDirectory: string;
-  #lock: Lock | null = null;
+  #lock: FileLock | null = null;
 
   constructor(fs: FileSystem, stateDirectory: string) {
     this.#fs = fs;

@@ -1,17 +1,23 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { Fault, faultOf, inspectServer, isSound, type ServerInspection } from "../../backup/inspection.ts";
+import {
+  FileFault,
+  fileFaultOf,
+  inspectServer,
+  isSound,
+  type ServerInspection,
+} from "../../backup/inspection.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
-import { readClusterRecord, type ClusterRecord } from "./cluster-record.ts";
+import { readClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
 
 /** What a state directory holds: the frontend's record of the cluster, and the files of servers. */
 export interface DirectoryInspection {
   readonly stateDir: string;
   /** The contents of cluster.json, or null if it is missing or unreadable. */
-  readonly cluster: ClusterRecord | null;
+  readonly cluster: SupervisedClusterRecord | null;
   /** The faults that are not in the files of one server. */
-  readonly faults: readonly Fault[];
+  readonly faults: readonly FileFault[];
   readonly servers: readonly ServerInspection[];
   /** Whether nothing is damaged, and every server would start. */
   readonly sound: boolean;
@@ -26,8 +32,8 @@ export async function inspectStateDirectory(
   stateDir: string,
   running: ReadonlySet<MemberId>,
 ): Promise<DirectoryInspection> {
-  const record = await readClusterRecord(fs, stateDir).catch(faultOf);
-  const cluster = record instanceof Fault ? null : record;
+  const record = await readClusterRecord(fs, stateDir).catch(fileFaultOf);
+  const cluster = record instanceof FileFault ? null : record;
   const ids = new Set([...localServers(cluster), ...(await listServers(fs, stateDir))]);
   if (ids.size === 0 && record === null) {
     const advice = "name a state directory, such as raft_state, or a snapshot file";
@@ -41,14 +47,14 @@ export async function inspectStateDirectory(
     servers.push(await inspectServer(fs, stateDir, id, running.has(id)));
   }
   const faults = [
-    ...(record instanceof Fault ? [new Fault(describeError(record.message), record.code)] : []),
+    ...(record instanceof FileFault ? [new FileFault(describeError(record.message), record.code)] : []),
     ...clusterMismatches(servers, cluster),
   ];
   return { stateDir, cluster, faults, servers, sound: faults.length === 0 && servers.every(isSound) };
 }
 
 /** Returns the servers that must have files here. One with an address of its own may be on another machine. */
-function localServers(cluster: ClusterRecord | null): readonly MemberId[] {
+function localServers(cluster: SupervisedClusterRecord | null): readonly MemberId[] {
   if (cluster?.state !== "started") return [];
   return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);
 }
@@ -56,8 +62,8 @@ function localServers(cluster: ClusterRecord | null): readonly MemberId[] {
 /** Finds servers of another cluster than the one in cluster.json or, without that file, than the first server's. */
 function clusterMismatches(
   servers: readonly ServerInspection[],
-  cluster: ClusterRecord | null,
-): readonly Fault[] {
+  cluster: SupervisedClusterRecord | null,
+): readonly FileFault[] {
   const stateFiles = servers.flatMap(({ files }) =>
     files.flatMap(({ path, content }) =>
       content?.kind === "state" ? [{ path, clusterId: content.state.identity.clusterId }] : [],
@@ -66,5 +72,7 @@ function clusterMismatches(
   const expected = cluster?.clusterId ?? stateFiles[0]?.clusterId;
   return stateFiles
     .filter(({ clusterId }) => clusterId !== expected)
-    .map(({ path, clusterId }) => new Fault(`${path}: belongs to cluster ${clusterId}, not to ${expected}`));
+    .map(
+      ({ path, clusterId }) => new FileFault(`${path}: belongs to cluster ${clusterId}, not to ${expected}`),
+    );
 }

@@ -8,7 +8,7 @@ import { listenHosts } from "../../base/config/peers.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { prepareClusterRecord, type ClusterRecord } from "./cluster-record.ts";
+import { prepareClusterRecord, type SupervisedClusterRecord } from "./cluster-record.ts";
 import { launchServer, type LaunchedServer } from "./launcher.ts";
 import { isPortTaken } from "./port-check.ts";
 import { ProcessTable } from "./process-table.ts";
@@ -85,7 +85,7 @@ export class LocalServers {
   }
 
   /** Writes the cluster's next record: see prepareClusterRecord. */
-  prepareRecord(cluster: Cluster, state: ClusterRecord["state"]): Promise<() => Promise<void>> {
+  prepareRecord(cluster: Cluster, state: SupervisedClusterRecord["state"]): Promise<() => Promise<void>> {
     const members = withoutAddresses(cluster.members, this.addressOf);
     return prepareClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });
   }

@@ -20,7 +20,7 @@ const isLinux = process.platform === "linux";
 const SEPARATOR = isLinux ? "\0" : " ";
 
 /** A server process at the time when the table was read. */
-export interface ServerProcess {
+export interface SupervisedProcess {
   readonly pid: number;
   readonly id: MemberId;
 }
@@ -40,7 +40,7 @@ export class ProcessTable {
   }
 
   /** Returns every running server of the state directory, ascending by id. Zombies do not run. */
-  async find(): Promise<readonly ServerProcess[]> {
+  async find(): Promise<readonly SupervisedProcess[]> {
     const lines = isLinux ? await readProc() : await readPs("-axww");
     const found = lines.flatMap((line) => this.#recognise(line) ?? []);
     // Check each process's owner: any user could fake this command line, and so keep the real server from being
@@ -54,13 +54,13 @@ export class ProcessTable {
   }
 
   /** Returns whether the process still exists and still is that server. */
-  async isRunning({ pid, id }: ServerProcess): Promise<boolean> {
+  async isRunning({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readOne(pid);
     return line !== undefined && this.#recognise(line)?.id === id;
   }
 
   /** Returns whether the process is a server in the state directory of another frontend. */
-  async isOfOtherFrontend({ pid }: ServerProcess): Promise<boolean> {
+  async isOfOtherFrontend({ pid }: SupervisedProcess): Promise<boolean> {
     const line = await readOne(pid);
     if (line === undefined || this.#recognise(line) !== null) return false;
     const words = line.command.split(SEPARATOR);
@@ -70,13 +70,13 @@ export class ProcessTable {
   }
 
   /** Returns whether the process is paused by SIGSTOP: it holds its port and answers nothing. */
-  async isPaused({ pid }: ServerProcess): Promise<boolean> {
+  async isPaused({ pid }: SupervisedProcess): Promise<boolean> {
     const state = isLinux ? await readState(pid) : await runPs("-p", String(pid), "-o", "stat=");
     return state?.startsWith("T") === true;
   }
 
   /** Returns whether the process has ended and released its files, locks and ports. */
-  async isGone({ pid, id }: ServerProcess): Promise<boolean> {
+  async isGone({ pid, id }: SupervisedProcess): Promise<boolean> {
     const line = await readOne(pid);
     if (line !== undefined) return this.#recognise(line)?.id !== id;
     return !isLinux || (await hasReleasedFiles(pid));
@@ -86,7 +86,7 @@ export class ProcessTable {
    * Sends the signal if the process still is that server. Returns false if it is not.
    * Throws RaftKvError "io" if the system refuses.
    */
-  async signal(server: ServerProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
+  async signal(server: SupervisedProcess, signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
     if (!(await this.isRunning(server))) return false;
     try {
       process.kill(server.pid, signal);
@@ -102,7 +102,7 @@ export class ProcessTable {
    * Ends the process and waits until it is gone. Sends SIGTERM first, and SIGKILL after `graceMs`; 0: SIGKILL at once.
    * Throws RaftKvError "io" if it does not end.
    */
-  async end(server: ServerProcess, graceMs: number): Promise<void> {
+  async end(server: SupervisedProcess, graceMs: number): Promise<void> {
     const isGone = (): Promise<boolean> => this.isGone(server);
     if (graceMs > 0 && (await this.signal(server, "SIGTERM"))) {
       if (await waitUntil(deadlineIn(graceMs), isGone)) return;
@@ -118,7 +118,7 @@ export class ProcessTable {
     await Promise.all(running.map((server) => this.end(server, graceMs)));
   }
 
-  #recognise({ pid, command }: CommandLine): ServerProcess | null {
+  #recognise({ pid, command }: CommandLine): SupervisedProcess | null {
     const [name = ""] = command.split(SEPARATOR, 1);
     const digits = /^raftserver([1-9][0-9]{0,8})$/.exec(name)?.[1];
     if (digits === undefined) return null;

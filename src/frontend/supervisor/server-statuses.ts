@@ -28,7 +28,11 @@ export function describeRoles(answers: readonly StatusAnswer[]): string {
  * Throws RaftKvError "failedPrecondition" unless the other voters can stand in for what server `id` has lost. The server
  * checks the same when it starts with --rejoin; this check comes before its old files are set aside.
  */
-export function checkWitnesses({ members }: Cluster, id: MemberId, answers: readonly StatusAnswer[]): void {
+export function checkOtherVotersReady(
+  { members }: Cluster,
+  id: MemberId,
+  answers: readonly StatusAnswer[],
+): void {
   const refuse = (why: string): never => {
     throw new RaftKvError("failedPrecondition", `server ${id} cannot be replaced: ${why}`);
   };

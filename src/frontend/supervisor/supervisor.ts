@@ -13,15 +13,15 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import { settleForcing } from "./forced-cluster.ts";
+import { completeForcedCluster } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
 import { LaunchedServer } from "./launcher.ts";
 import { LocalServers, type LocalServersOptions } from "./local-servers.ts";
 import { findUnrecordedCluster, adoptableSeeds } from "./lost-record.ts";
-import type { ServerProcess } from "./process-table.ts";
+import type { SupervisedProcess } from "./process-table.ts";
 import { hasStateFile, setServerAside } from "./stopped-servers.ts";
-import { checkWitnesses } from "./server-statuses.ts";
+import { checkOtherVotersReady } from "./server-statuses.ts";
 import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 
 export interface SupervisorTimings {
@@ -37,9 +37,9 @@ const TIMINGS: SupervisorTimings = { startRaftMs: 14_000, graceMs: 3000, portMs:
 
 const STATUS_TIMEOUT_MS = 500;
 /** How long the other servers may take to answer when one is to be replaced. */
-const WITNESS_TIMEOUT_MS = 3000;
+const PEER_STATUS_TIMEOUT_MS = 3000;
 /** How long a killed process may remain in the process table. */
-const ENDING_MS = 1000;
+const EXIT_WAIT_MS = 1000;
 
 export interface SupervisorOptions extends Omit<LocalServersOptions, "portMs"> {
   /** Called when calls should go to another cluster: null if there is none, "changing" while StartRaft replaces it. */
@@ -65,7 +65,7 @@ export class Supervisor {
   /** The supervised cluster, with the members that its leader last reported. */
   #cluster: Cluster | null = null;
   /** Settles when the last operation in the queue has ended. */
-  #last: Promise<unknown> = Promise.resolve();
+  #lastOperation: Promise<unknown> = Promise.resolve();
 
   constructor(options: SupervisorOptions) {
     this.#options = options;
@@ -77,14 +77,14 @@ export class Supervisor {
   /**
    * Takes over the cluster of an earlier frontend, and resolves to it; null if there is none. Rejects with RaftKvError
    * if another frontend supervises the directory or the record cannot be read, and as findUnrecordedCluster and
-   * settleForcing.
+   * completeForcedCluster.
    */
   adopt(forced: ForcedStart | null = null): Promise<Cluster | null> {
-    return this.#inTurn(async () => {
+    return this.#runExclusive(async () => {
       const { config, fs, logger } = this.#options;
       const { stateDirectory, addressOf } = this.#local;
       await this.#lock.take();
-      await settleForcing(this.#local, config, forced, this.#timings.graceMs);
+      await completeForcedCluster(this.#local, config, forced, this.#timings.graceMs);
       const record = await readClusterRecord(fs, stateDirectory);
       if (record?.state === "starting") {
         logger.warn("an earlier StartRaft did not finish: call it again", { ...record });
@@ -120,7 +120,7 @@ export class Supervisor {
 
   #replaceCluster(servers: number, keepsFiles: boolean): Promise<string | null> {
     const deadline = deadlineIn(this.#timings.startRaftMs);
-    return this.#inTurn(async () => {
+    return this.#runExclusive(async () => {
       if (!Number.isSafeInteger(servers) || servers < 1 || servers > MAX_MEMBERS) {
         const what = `a cluster has 1 to ${MAX_MEMBERS} servers, not ${servers}`;
         throw new RaftKvError("invalidArgument", what);
@@ -153,7 +153,7 @@ export class Supervisor {
 
   /** Stops server `id` if it runs. `kill`: at once, with SIGKILL. Rejects with RaftKvError. */
   stopServer(id: MemberId, kill: boolean): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#runExclusive(async () => {
       const cluster = this.#clusterFor(id);
       await this.#lock.take();
       const server = await this.#find(id);
@@ -197,7 +197,7 @@ export class Supervisor {
     const { fs, stateDirectory } = this.#local;
     let aside: string | null = null;
     try {
-      const launched = await this.#inTurn(async () => {
+      const launched = await this.#runExclusive(async () => {
         const { clusterId, members } = await this.#checkReplaceable(id);
         aside = await setServerAside(fs, stateDirectory, id, new Date());
         this.#options.logger.info("server is replaced", { id, oldFiles: aside });
@@ -215,16 +215,16 @@ export class Supervisor {
 
   /** Stops a server that was removed from the cluster, if it runs here. Its files stay. */
   retire(id: MemberId): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#runExclusive(async () => {
       const server = this.#lock.isHeld ? await this.#find(id) : undefined;
       if (server !== undefined) await this.#local.processes.end(server, this.#timings.graceMs);
     });
   }
 
   /** Records the members that the leader describes. */
-  follow(cluster: Cluster): void {
+  recordMembers(cluster: Cluster): void {
     const { logger } = this.#options;
-    this.#inTurn(async () => {
+    this.#runExclusive(async () => {
       if (this.#cluster?.clusterId !== cluster.clusterId) return;
       this.#cluster = cluster;
       logger.info("the cluster's members have changed", { members: describeMembers(cluster) });
@@ -247,7 +247,7 @@ export class Supervisor {
   }
 
   /** Runs an operation after all earlier ones, unless the supervisor is stopping. */
-  #inTurn<T>(run: () => Promise<T>): Promise<T> {
+  #runExclusive<T>(run: () => Promise<T>): Promise<T> {
     return this.#enqueue(() => {
       this.#stop.signal.throwIfAborted();
       return run();
@@ -255,8 +255,8 @@ export class Supervisor {
   }
 
   #enqueue<T>(run: () => Promise<T>): Promise<T> {
-    const turn = this.#last.then(run);
-    this.#last = turn.catch(() => {});
+    const turn = this.#lastOperation.then(run);
+    this.#lastOperation = turn.catch(() => {});
     return turn;
   }
 
@@ -265,7 +265,7 @@ export class Supervisor {
     this.#options.onCluster(cluster);
   }
 
-  async #find(id: MemberId): Promise<ServerProcess | undefined> {
+  async #find(id: MemberId): Promise<SupervisedProcess | undefined> {
     return (await this.#local.processes.find()).find((server) => server.id === id);
   }
 
@@ -278,7 +278,7 @@ export class Supervisor {
     launched: LaunchedServer | null,
     deadline: Deadline,
   ): Promise<boolean> {
-    const { clusterId } = await this.#inTurn(async () => this.#clusterFor(id));
+    const { clusterId } = await this.#runExclusive(async () => this.#clusterFor(id));
     const address = this.#local.addressOf(id);
     const clients = new ServerClients(
       { clusterId, members: [{ id, address, voter: false }] },
@@ -291,7 +291,7 @@ export class Supervisor {
         await server?.checkRunning();
         if ((await clients.status(id, STATUS_TIMEOUT_MS)) !== null) return true;
         if (server !== null) return false;
-        const found = await this.#inTurn(() => this.#findOrLaunch(id, clusterId));
+        const found = await this.#runExclusive(() => this.#findOrLaunch(id, clusterId));
         if (!(found instanceof LaunchedServer)) return this.#local.processes.isPaused(found);
         server = found;
         return false;
@@ -304,7 +304,7 @@ export class Supervisor {
     }
   }
 
-  async #findOrLaunch(id: MemberId, clusterId: string): Promise<ServerProcess | LaunchedServer> {
+  async #findOrLaunch(id: MemberId, clusterId: string): Promise<SupervisedProcess | LaunchedServer> {
     const { fs, stateDirectory } = this.#local;
     const cluster = this.#clusterFor(id);
     if (cluster.clusterId !== clusterId) {
@@ -349,15 +349,15 @@ export class Supervisor {
     }
     await this.#lock.take();
     const clients = new ServerClients(cluster, this.#local.authenticator.dialer);
-    const statuses = await clients.statuses(WITNESS_TIMEOUT_MS).finally(() => clients.close());
+    const statuses = await clients.statuses(PEER_STATUS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
     const hasEnded = async (): Promise<boolean> => (await this.#find(id)) === undefined;
-    if (isAnswering || !(await waitUntil(deadlineIn(ENDING_MS), hasEnded))) {
+    if (isAnswering || !(await waitUntil(deadlineIn(EXIT_WAIT_MS), hasEnded))) {
       const what = `server ${id} is running: end its process first (raftkv status shows the PID)`;
       throw new RaftKvError("failedPrecondition", what);
     }
     await this.#local.waitForPort(id);
-    checkWitnesses(cluster, id, statuses);
+    checkOtherVotersReady(cluster, id, statuses);
     return cluster;
   }
 }

@@ -8,18 +8,18 @@
 import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
-import type { ConnectionSettings } from "../grpc/client/socket-connection.ts";
-import { greet } from "./greeting.ts";
-import type { Network, Route } from "./network.ts";
-import type { Dialed, DialFailure, Greeted, MemberIdentity } from "./outcome.ts";
+import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
+import { verifyPeerIdentity } from "./greeting.ts";
+import type { Network, DialRoute } from "./network.ts";
+import type { DialSuccess, DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 
 /** The connection attempt delay of RFC 8305, shortened so that a probe can get past two dead addresses before it times out. */
 const NEXT_ADDRESS_MS = 150;
-const UNNEEDED = "the connection is not needed any more";
+const UNNEEDED_CLOSE_REASON = "the connection is not needed any more";
 
 export interface DialPlan {
-  readonly route: Route;
-  readonly settings: ConnectionSettings;
+  readonly route: DialRoute;
+  readonly settings: GrpcConnectionSettings;
   /** The connect timeout for each address. */
   readonly timeoutMs: number;
   /** The member that must answer, or null to accept any process. */
@@ -27,11 +27,11 @@ export interface DialPlan {
   /** Returns the IP addresses to try, best first, given the host's resolved addresses. */
   readonly candidates: (resolved: readonly string[]) => readonly string[];
   /** Called when an address turns out to belong to a different member. */
-  readonly onFound: (member: MemberIdentity, ip: string) => void;
+  readonly onWrongMember: (member: MemberIdentity, ip: string) => void;
   /** Called when TLS fails at an address, which may mean that the address now belongs to another member. */
-  readonly onStrangeCertificate: (ip: string) => void;
+  readonly onTlsFailure: (ip: string) => void;
   /** Called once, in a later turn, unless the attempt is cancelled. */
-  readonly done: (outcome: Dialed | DialFailure) => void;
+  readonly done: (outcome: DialSuccess | DialFailure) => void;
 }
 
 export class Dial {
@@ -40,9 +40,9 @@ export class Dial {
   readonly #host: string;
   readonly #beganAtMs: number;
   /** The outcome for each IP address dialed, or null while it is still connecting. */
-  readonly #tried = new Map<string, Dialed | DialFailure | null>();
+  readonly #tried = new Map<string, DialSuccess | DialFailure | null>();
   readonly #connections: ClientConnection[] = [];
-  #leaveLookup: (() => void) | null = null;
+  #unsubscribeLookup: (() => void) | null = null;
   #timer: Timer | null = null;
   #isOver = false;
 
@@ -65,8 +65,8 @@ export class Dial {
 
   #refresh(): void {
     if (this.#hasOneAddress) return;
-    this.#leaveLookup ??= this.#network.resolver.refresh(this.#host, () => {
-      this.#leaveLookup = null;
+    this.#unsubscribeLookup ??= this.#network.resolver.refresh(this.#host, () => {
+      this.#unsubscribeLookup = null;
       this.#advance();
     });
   }
@@ -74,18 +74,19 @@ export class Dial {
   /** Tries the next address, or waits, or ends the attempt. */
   #advance(): void {
     const { resolver, clock } = this.#network;
-    const patienceMs = this.#hasOneAddress ? 0 : resolver.patienceMs(this.#host);
+    const lookupWaitMs = this.#hasOneAddress ? 0 : resolver.remainingWaitMs(this.#host);
     // Without an identity check, wait for the DNS lookup: a cached address may now belong to another process.
-    const resolved = this.#plan.wanted === null && patienceMs > 0 ? [] : resolver.known(this.#host);
+    const resolved =
+      this.#plan.wanted === null && lookupWaitMs > 0 ? [] : resolver.cachedAddresses(this.#host);
     const candidates = this.#hasOneAddress ? [this.#host] : this.#plan.candidates(resolved);
     const next = candidates.find((ip) => !this.#tried.has(ip));
     this.#timer?.cancel();
     if (next !== undefined) this.#try(next);
     const isConnecting = [...this.#tried.values()].includes(null);
-    if (!isConnecting && !this.#awaitsLookup(patienceMs)) {
-      this.#timer = clock.setTimer(0, () => this.#end(this.#unverified() ?? this.#failure()));
+    if (!isConnecting && !this.#awaitsLookup(lookupWaitMs)) {
+      this.#timer = clock.setTimer(0, () => this.#end(this.#unverifiedConnection() ?? this.#failure()));
     } else if (!this.#hasOneAddress) {
-      this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_MS, patienceMs || Infinity), () => {
+      this.#timer = clock.setTimer(Math.min(NEXT_ADDRESS_MS, lookupWaitMs || Infinity), () => {
         this.#refresh();
         this.#advance();
       });
@@ -96,8 +97,8 @@ export class Dial {
    * Returns whether to keep waiting for DNS. With no known address, waits until a lookup fails, but at least
    * NEXT_ADDRESS_MS, because the recorded failure may be stale.
    */
-  #awaitsLookup(patienceMs: number): boolean {
-    if (patienceMs < Infinity) return patienceMs > 0;
+  #awaitsLookup(lookupWaitMs: number): boolean {
+    if (lookupWaitMs < Infinity) return lookupWaitMs > 0;
     const { resolver, clock } = this.#network;
     return resolver.problemOf(this.#host) === null || clock.nowMs() - this.#beganAtMs < NEXT_ADDRESS_MS;
   }
@@ -107,7 +108,7 @@ export class Dial {
     const { clock } = this.#network;
     const beganAtMs = clock.nowMs();
     let readyAtMs = beganAtMs;
-    const settle = (outcome: Greeted | DialFailure): void =>
+    const settle = (outcome: IdentityCheckResult | DialFailure): void =>
       this.#settle(
         ip,
         "cause" in outcome
@@ -123,18 +124,18 @@ export class Dial {
     const connection = this.#network.connect(route, ip, settings, timeoutMs, (failure) => {
       readyAtMs = clock.nowMs();
       if (failure !== null || wanted === null || !connection.canOpen) settle(failure ?? { processId: null });
-      else greet(this.#network, connection, wanted, timeoutMs, settle);
+      else verifyPeerIdentity(this.#network, connection, wanted, timeoutMs, settle);
     });
     this.#tried.set(ip, null);
     this.#connections.push(connection);
   }
 
-  #settle(ip: string, outcome: Dialed | DialFailure): void {
+  #settle(ip: string, outcome: DialSuccess | DialFailure): void {
     if (this.#isOver) return;
     this.#tried.set(ip, outcome);
     if ("cause" in outcome) {
-      if (outcome.found !== undefined && !this.#hasOneAddress) this.#plan.onFound(outcome.found, ip);
-      if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onStrangeCertificate(ip);
+      if (outcome.found !== undefined && !this.#hasOneAddress) this.#plan.onWrongMember(outcome.found, ip);
+      if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onTlsFailure(ip);
     } else if (this.#plan.wanted === null || (outcome.processId !== null && outcome.connection.canOpen)) {
       return this.#end(outcome);
     }
@@ -145,7 +146,7 @@ export class Dial {
    * Returns a connection to a process that reported no identity. A member without data must still get its cluster's
    * calls, or it could bootstrap a second cluster.
    */
-  #unverified(): Dialed | undefined {
+  #unverifiedConnection(): DialSuccess | undefined {
     return this.#tried
       .values()
       .filter((each) => each !== null && "connection" in each)
@@ -165,7 +166,7 @@ export class Dial {
     return { cause: "noAddress", ...failures[0], detail: details.filter(Boolean).join("; ") };
   }
 
-  #end(outcome: Dialed | DialFailure): void {
+  #end(outcome: DialSuccess | DialFailure): void {
     this.#stop("connection" in outcome ? outcome.connection : null);
     this.#plan.done(outcome);
   }
@@ -173,7 +174,8 @@ export class Dial {
   #stop(kept: ClientConnection | null): void {
     this.#isOver = true;
     this.#timer?.cancel();
-    this.#leaveLookup?.();
-    for (const connection of this.#connections) if (connection !== kept) connection.close(UNNEEDED);
+    this.#unsubscribeLookup?.();
+    for (const connection of this.#connections)
+      if (connection !== kept) connection.close(UNNEEDED_CLOSE_REASON);
   }
 }

@@ -10,42 +10,44 @@ import { NEEDS_HTTP2, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { Network } from "./network.ts";
-import type { DialFailure, Greeted, MemberIdentity } from "./outcome.ts";
+import type { DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 
 const MAX_STATUS_BYTES = 4 * 1024 * 1024;
 
-export function greet(
+export function verifyPeerIdentity(
   network: Pick<Network, "newCall">,
   connection: ClientConnection,
   wanted: MemberIdentity,
   timeoutMs: number,
-  done: (outcome: Greeted | DialFailure) => void,
+  done: (outcome: IdentityCheckResult | DialFailure) => void,
 ): void {
   const { path, shareRequest, responseDeserialize } = defined(services.KeyValueStore["Status"], "Status");
-  const read = (answer: Buffer): Greeted | DialFailure => {
+  const read = (answer: Buffer): IdentityCheckResult | DialFailure => {
     try {
-      return judgeStatus(responseDeserialize(answer) as ServerStatus, wanted);
+      return outcomeOfStatus(responseDeserialize(answer) as ServerStatus, wanted);
     } catch {
       return { cause: "wrongMember", detail: "another program answers" };
     }
   };
-  const response = new UnaryResponse((answer, end) => done(answer === null ? judgeError(end) : read(answer)));
+  const response = new UnaryResponse((answer, end) =>
+    done(answer === null ? outcomeOfError(end) : read(answer)),
+  );
   const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
   connection.start(call, path);
   call.send(shareRequest({}), true);
 }
 
-function judgeStatus(
+function outcomeOfStatus(
   { clusterId, id, processId = "" }: ServerStatus,
   wanted: MemberIdentity,
-): Greeted | DialFailure {
+): IdentityCheckResult | DialFailure {
   if (clusterId === "") return { processId: null };
   if (clusterId === wanted.clusterId && id === wanted.id) return { processId };
   const cluster = clusterId === wanted.clusterId ? "this cluster" : `cluster ${clusterId}`;
   return { cause: "wrongMember", detail: `server ${id} of ${cluster} answers`, found: { clusterId, id } };
 }
 
-function judgeError({ error }: CallEnd): Greeted | DialFailure {
+function outcomeOfError({ error }: CallEnd): IdentityCheckResult | DialFailure {
   // A port gives this status to every call of a connection that its TLS settings refuse.
   if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };
   if (error === NEEDS_HTTP2) return { cause: "refused", detail: error.message };

@@ -3,14 +3,14 @@ import type { Clock } from "../../base/clock.ts";
 import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";
-import type { ConnectionSettings } from "../grpc/client/socket-connection.ts";
+import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
 import type { HoldEnd } from "../grpc/server/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { Peers } from "./peer.ts";
 import type { Resolver } from "./resolver.ts";
 
 /** The address and transport by which to reach a process. */
-export interface Route {
+export interface DialRoute {
   /** "host:port". The certificate of the process must be for this host. */
   readonly address: string;
   /** The client TLS settings, or null for plaintext. */
@@ -24,13 +24,13 @@ export interface Network {
   readonly resolver: Resolver;
   readonly peers: Peers;
   connect(
-    route: Route,
+    route: DialRoute,
     ip: string,
-    settings: ConnectionSettings,
+    settings: GrpcConnectionSettings,
     timeoutMs: number,
     done: ConnectDone,
   ): ClientConnection;
   /** Holds an idle connection to detect the peer's exit (`holdConnection`). Returns a function that closes it. */
-  hold(route: Route, ip: string, onEnd: (end: HoldEnd) => void): () => void;
+  hold(route: DialRoute, ip: string, onEnd: (end: HoldEnd) => void): () => void;
   newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
 }

@@ -7,7 +7,7 @@ import { holdConnection } from "../grpc/server/client-hold.ts";
 import type { ByteStream } from "../grpc/tcp-socket.ts";
 import type { NameService } from "../grpc/tls/tls-source.ts";
 import { systemClock } from "../system-clock.ts";
-import type { Network, Route } from "./network.ts";
+import type { Network, DialRoute } from "./network.ts";
 import { Peers } from "./peer.ts";
 import { Resolver } from "./resolver.ts";
 import { SystemNames } from "./system-names.ts";
@@ -27,13 +27,14 @@ export const OS_NETWORK: Network = {
 };
 
 /** The reverse lookups in flight, by IP address. */
-const reversing = new Map<string, Promise<readonly string[]>>();
+const reverseLookups = new Map<string, Promise<readonly string[]>>();
 
 export const OS_NAMES: NameService = {
   addressesOf: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
   namesOf(address) {
-    const found = reversing.get(address) ?? names.namesOf(address).finally(() => reversing.delete(address));
-    reversing.set(address, found);
+    const found =
+      reverseLookups.get(address) ?? names.namesOf(address).finally(() => reverseLookups.delete(address));
+    reverseLookups.set(address, found);
     return found;
   },
 };
@@ -52,6 +53,6 @@ export function nodeLookup(): LookupFunction {
   };
 }
 
-function open({ address, tls, offer }: Route, ip: string): ByteStream {
+function open({ address, tls, offer }: DialRoute, ip: string): ByteStream {
   return offer ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
 }

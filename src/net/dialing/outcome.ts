@@ -14,7 +14,7 @@ export interface DialFailure {
   readonly found?: MemberIdentity;
 }
 
-export interface Greeted {
+export interface IdentityCheckResult {
   /**
    * The peer's process id ("" before release 0.4). Null if it did not confirm its identity, for example because it has
    * no data yet.
@@ -22,7 +22,7 @@ export interface Greeted {
   readonly processId: string | null;
 }
 
-export interface Dialed extends Greeted {
+export interface DialSuccess extends IdentityCheckResult {
   readonly connection: ClientConnection;
   /** The IP address that was dialed, or null for a reverse connection that the peer opened. */
   readonly ip: string | null;

@@ -7,7 +7,7 @@ import { pause } from "../../base/clock.ts";
 import type { Network } from "./network.ts";
 
 /** DNS may need this long for the address of a machine that has just started. */
-const STALE_MS = 30_000;
+const DNS_WAIT_MS = 30_000;
 const RETRY_MS = 500;
 
 /** Resolves the host name and calls `listen`, retrying until the name points to this machine. Rejects with RaftKvError "io". */
@@ -19,7 +19,7 @@ export async function listenByName(
 ): Promise<number> {
   const [name, ...further] = hosts;
   if (name === undefined || resolver.isAddress(name)) return listen(hosts);
-  const giveUpAtMs = clock.nowMs() + STALE_MS;
+  const giveUpAtMs = clock.nowMs() + DNS_WAIT_MS;
   for (let attempt = 1; ; attempt++) {
     const addresses = await resolver.resolve(name);
     const own = [...new Set(addresses.filter(isOfThisMachine))];

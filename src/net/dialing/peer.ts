@@ -14,19 +14,19 @@
  * open.
  */
 import { untilPollMs, type Clock } from "../../base/clock.ts";
-import type { Dialed, DialFailure, MemberIdentity } from "./outcome.ts";
+import type { DialSuccess, DialFailure, MemberIdentity } from "./outcome.ts";
 
 const CHECK_MS = 250;
 /** Bounds of the PING timeout, which is twice the round-trip time measured when connecting. */
-const MIN_PATIENCE_MS = 120;
-const MAX_PATIENCE_MS = 1000;
+const MIN_PING_TIMEOUT_MS = 120;
+const MAX_PING_TIMEOUT_MS = 1000;
 /** The minimum silence before a connection counts as dead. It allows for one TCP retransmission, which takes 200 ms. */
 const MIN_DEAD_MS = 350;
 const IDLE_MS = 2000;
 /** How soon a connection without a verified identity is redialed: the process may become another member, or DNS may change. */
 const UNVERIFIED_MS = 400;
 
-interface Watched extends Dialed {
+interface MonitoredConnection extends DialSuccess {
   readonly madeAtMs: number;
   /** Makes the client connect again, if it still uses this connection. */
   readonly replace: () => void;
@@ -38,16 +38,16 @@ export class Peer {
   /** Why the last attempt to connect has failed; null: the member has answered since. */
   failure: DialFailure | null = null;
   /** The newest connection on which the member confirmed its identity. */
-  verified: Dialed | null = null;
+  verified: DialSuccess | null = null;
   /** An IP address at which the member was seen, although its host name does not resolve to it. */
   suggestedIp: string | null = null;
   /** IP addresses that failed TLS for any member since this one last answered. This member may have moved to one of them. */
-  readonly strayIps: Set<string> = new Set();
+  readonly fallbackIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
   readonly onDead: Set<() => void> = new Set();
   readonly #clock: Clock;
   readonly #onWatched: () => void;
-  readonly #watched = new Set<Watched>();
+  readonly #connections = new Set<MonitoredConnection>();
   #failedAtMs = 0;
 
   constructor(clock: Clock, onWatched: () => void) {
@@ -56,13 +56,13 @@ export class Peer {
   }
 
   get isConnected(): boolean {
-    return this.#watched.size > 0;
+    return this.#connections.size > 0;
   }
 
   /** Whether a connection is open where the member has last answered, and no attempt has failed since. */
   get isReachable(): boolean {
     const ip = this.verified?.ip ?? null;
-    return this.failure === null && this.#watched.values().some((each) => isVerifiedAt(each, ip));
+    return this.failure === null && this.#connections.values().some((each) => isVerifiedAt(each, ip));
   }
 
   /** Returns the IP address at which the member has last answered when `address` was called. */
@@ -71,14 +71,14 @@ export class Peer {
   }
 
   /**
-   * Returns the IP addresses to try, best first. Guesses are included only with `willGreet`, since an identity check
+   * Returns the IP addresses to try, best first. Guesses are included only with `verifiesIdentity`, since an identity check
    * makes them safe.
    */
-  candidates(address: string, resolved: readonly string[], willGreet: boolean): readonly string[] {
+  candidates(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
-    const strays = this.failure?.cause === "tls" ? this.strayIps : [];
-    const guesses = willGreet ? [this.suggestedIp, last, ...strays] : [];
+    const strays = this.failure?.cause === "tls" ? this.fallbackIps : [];
+    const guesses = verifiesIdentity ? [this.suggestedIp, last, ...strays] : [];
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
@@ -87,65 +87,68 @@ export class Peer {
     this.#failedAtMs = this.#clock.nowMs();
   }
 
-  connected(dialed: Dialed, replace: () => void): void {
+  connected(dialed: DialSuccess, replace: () => void): void {
     const watched = { ...dialed, replace, madeAtMs: this.#clock.nowMs(), pingedAtMs: -Infinity };
     this.failure = null;
-    this.#watched.add(watched);
+    this.#connections.add(watched);
     this.#onWatched();
     if (dialed.processId === null) return;
     this.verified = watched;
-    this.strayIps.clear();
-    for (const other of this.#watched) {
+    this.fallbackIps.clear();
+    for (const other of this.#connections) {
       if (other.processId !== null && other.processId !== dialed.processId)
         this.#close(other, "the member has restarted");
     }
   }
 
   check(nowMs: number): void {
-    for (const watched of this.#watched) {
+    for (const watched of this.#connections) {
       const { connection, pingedAtMs } = watched;
-      if (connection.isClosed) this.#watched.delete(watched);
+      if (connection.isClosed) this.#connections.delete(watched);
       else if (connection.receivedAtMs > pingedAtMs) this.#checkWorking(watched, nowMs);
       else this.#checkSilent(watched, pingedAtMs, nowMs);
     }
   }
 
-  #checkWorking(watched: Watched, nowMs: number): void {
+  #checkWorking(watched: MonitoredConnection, nowMs: number): void {
     const { receivedAtMs, awaitsAnswer } = watched.connection;
     if (watched.processId !== null && receivedAtMs > this.#failedAtMs) this.failure = null;
-    if (nowMs - receivedAtMs >= (awaitsAnswer ? patienceOf(watched) : IDLE_MS)) ping(watched, nowMs);
+    if (nowMs - receivedAtMs >= (awaitsAnswer ? pingTimeoutOf(watched) : IDLE_MS)) ping(watched, nowMs);
     if (watched.processId === null && nowMs - watched.madeAtMs >= UNVERIFIED_MS) watched.replace();
   }
 
-  #checkSilent(watched: Watched, pingedAtMs: number, nowMs: number): void {
-    const patienceMs = patienceOf(watched);
-    if (nowMs - pingedAtMs < patienceMs || watched.connection.hasLargeRequest) return;
-    const proof = this.#watched.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
-    if (proof === undefined) {
-      for (const other of this.#watched) ping(other, nowMs);
+  #checkSilent(watched: MonitoredConnection, pingedAtMs: number, nowMs: number): void {
+    const timeoutMs = pingTimeoutOf(watched);
+    if (nowMs - pingedAtMs < timeoutMs || watched.connection.hasLargeRequest) return;
+    const newerConnection = this.#connections.values().find(({ beganAtMs }) => beganAtMs >= pingedAtMs);
+    if (newerConnection === undefined) {
+      for (const other of this.#connections) ping(other, nowMs);
       watched.replace();
-    } else if (nowMs - pingedAtMs >= MIN_DEAD_MS && nowMs - proof.madeAtMs >= patienceOf(proof)) {
+    } else if (
+      nowMs - pingedAtMs >= MIN_DEAD_MS &&
+      nowMs - newerConnection.madeAtMs >= pingTimeoutOf(newerConnection)
+    ) {
       this.#close(watched, "the connection has gone silent");
     }
   }
 
-  #close(watched: Watched, reason: string): void {
-    this.#watched.delete(watched);
+  #close(watched: MonitoredConnection, reason: string): void {
+    this.#connections.delete(watched);
     if (watched.connection.isClosed) return;
     watched.connection.close(reason);
     for (const listener of Array.from(this.onDead)) listener();
   }
 }
 
-function isVerifiedAt({ ip, processId, connection }: Watched, wanted: string | null): boolean {
+function isVerifiedAt({ ip, processId, connection }: MonitoredConnection, wanted: string | null): boolean {
   return ip === wanted && processId !== null && !connection.isClosed;
 }
 
-function patienceOf({ roundTripMs }: Watched): number {
-  return Math.min(Math.max(2 * roundTripMs, MIN_PATIENCE_MS), MAX_PATIENCE_MS);
+function pingTimeoutOf({ roundTripMs }: MonitoredConnection): number {
+  return Math.min(Math.max(2 * roundTripMs, MIN_PING_TIMEOUT_MS), MAX_PING_TIMEOUT_MS);
 }
 
-function ping(watched: Watched, nowMs: number): void {
+function ping(watched: MonitoredConnection, nowMs: number): void {
   if (watched.pingedAtMs >= watched.connection.receivedAtMs || watched.connection.isClosed) return;
   watched.pingedAtMs = nowMs;
   watched.connection.ping();
@@ -168,7 +171,7 @@ export class Peers {
   }
 
   expect(member: MemberIdentity, address: string): Peer {
-    const peer = this.at(address) ?? new Peer(this.#clock, () => this.#planCheck());
+    const peer = this.at(address) ?? new Peer(this.#clock, () => this.#scheduleCheck());
     this.#byAddress.set(address, peer);
     this.#byIdentity.set(keyOf(member), peer);
     return peer;
@@ -183,17 +186,17 @@ export class Peers {
   /** Records a fallback IP address for every unreachable member, when its owner is unknown. */
   suggestToAll(ip: string): void {
     for (const peer of this.#byAddress.values())
-      if (!peer.isReachable && peer.strayIps.size < this.#byAddress.size) peer.strayIps.add(ip);
+      if (!peer.isReachable && peer.fallbackIps.size < this.#byAddress.size) peer.fallbackIps.add(ip);
   }
 
-  #planCheck(): void {
+  #scheduleCheck(): void {
     if (this.#isChecking) return;
     this.#isChecking = true;
     this.#clock.setTimer(untilPollMs(this.#clock, CHECK_MS), () => {
       this.#isChecking = false;
       for (const peer of this.#byAddress.values()) {
         peer.check(this.#clock.nowMs());
-        if (peer.isConnected) this.#planCheck();
+        if (peer.isConnected) this.#scheduleCheck();
       }
     });
   }

@@ -16,9 +16,9 @@ export async function probePort(address: string): Promise<PortState> {
   const ips = await Promise.race([OS_NETWORK.resolver.resolveAfresh(host), Bun.sleep(PROBE_MS)]);
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {
-      const first = await knock(ip, port);
+      const first = await tryConnect(ip, port);
       // Confirm a refusal with a second attempt: an ARP lookup that has just timed out also looks like one.
-      return first === "refused" ? knock(ip, port) : first;
+      return first === "refused" ? tryConnect(ip, port) : first;
     }),
   );
   if (states.includes("open")) return "open";
@@ -26,7 +26,7 @@ export async function probePort(address: string): Promise<PortState> {
   return states.includes("refused") && !states.includes("unknown") ? "refused" : "unknown";
 }
 
-function knock(hostname: string, port: number): Promise<PortState | "noRoute"> {
+function tryConnect(hostname: string, port: number): Promise<PortState | "noRoute"> {
   const { promise, resolve } = Promise.withResolvers<PortState | "noRoute">();
   const timer = setTimeout(() => resolve("unknown"), PROBE_MS);
   let isSent = false;

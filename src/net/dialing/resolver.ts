@@ -18,13 +18,13 @@ export interface NameSource {
  * How long a lookup result is cached. TTLs are ignored: only new connections cause lookups, and a TTL would delay
  * address changes.
  */
-const FRESH_MS = 500;
+const CACHE_TTL_MS = 500;
 /** How long a lookup may take before the last answer is used instead. */
 const GRACE_MS = 200;
 /** A lookup that takes longer is reported. */
 const SLOW_MS = 2000;
 
-interface Name {
+interface CacheEntry {
   addresses: readonly string[];
   /** The error of the last lookup, or null if it succeeded. */
   problem: string | null;
@@ -35,7 +35,7 @@ interface Name {
 export class Resolver {
   readonly #source: NameSource;
   readonly #clock: Clock;
-  readonly #names = new Map<string, Name>();
+  readonly #names = new Map<string, CacheEntry>();
 
   constructor(source: NameSource, clock: Clock) {
     this.#source = source;
@@ -47,8 +47,8 @@ export class Resolver {
   }
 
   /** Returns the last answer, however old it is. */
-  known(host: string): readonly string[] {
-    return this.isAddress(host) ? [host] : this.#nameOf(host).addresses;
+  cachedAddresses(host: string): readonly string[] {
+    return this.isAddress(host) ? [host] : this.#entryOf(host).addresses;
   }
 
   /** Returns why the last answer may be out of date; null: lookups work. */
@@ -60,21 +60,21 @@ export class Resolver {
 
   /** Seeds the cache with an address saved before a restart, to be used until a lookup succeeds. */
   remember(host: string, address: string): void {
-    if (this.known(host).length === 0) this.#nameOf(host).addresses = [address];
+    if (this.cachedAddresses(host).length === 0) this.#entryOf(host).addresses = [address];
   }
 
   /** Looks the host up, and calls `onEnd` afterwards. Returns a function that prevents that call, or null if the last result is fresh. */
   refresh(host: string, onEnd: () => void): (() => void) | null {
     if (this.isAddress(host)) return null;
-    const name = this.#nameOf(host);
-    if (this.#clock.nowMs() - name.endedAtMs < FRESH_MS) return null;
-    const { waiters } = (name.lookup ??= this.#begin(host, name));
+    const name = this.#entryOf(host);
+    if (this.#clock.nowMs() - name.endedAtMs < CACHE_TTL_MS) return null;
+    const { waiters } = (name.lookup ??= this.#startLookup(host, name));
     waiters.add(onEnd);
     return () => void waiters.delete(onEnd);
   }
 
   /** Returns how much longer it is worth waiting for the lookup in flight. */
-  patienceMs(host: string): number {
+  remainingWaitMs(host: string): number {
     const name = this.#names.get(host);
     if (!name?.lookup) return 0;
     if (name.addresses.length === 0) return Infinity;
@@ -86,22 +86,22 @@ export class Resolver {
     return new Promise((resolve) => {
       const settle = (): void => {
         leave?.();
-        resolve(this.known(host));
+        resolve(this.cachedAddresses(host));
       };
       const leave = this.refresh(host, settle);
-      const patienceMs = this.patienceMs(host);
-      if (patienceMs === 0) settle();
-      else if (patienceMs < Infinity) this.#clock.setTimer(patienceMs, settle);
+      const waitMs = this.remainingWaitMs(host);
+      if (waitMs === 0) settle();
+      else if (waitMs < Infinity) this.#clock.setTimer(waitMs, settle);
     });
   }
 
   /** Resolves a host without falling back to a stale answer, for decisions that are unsafe if they reach the wrong machine. */
   async resolveAfresh(host: string): Promise<readonly string[]> {
     await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
-    return this.problemOf(host) === null ? this.known(host) : [];
+    return this.problemOf(host) === null ? this.cachedAddresses(host) : [];
   }
 
-  #nameOf(host: string): Name {
+  #entryOf(host: string): CacheEntry {
     const name = this.#names.get(host) ?? {
       addresses: [],
       problem: null,
@@ -112,7 +112,7 @@ export class Resolver {
     return name;
   }
 
-  #begin(host: string, name: Name): NonNullable<Name["lookup"]> {
+  #startLookup(host: string, name: CacheEntry): NonNullable<CacheEntry["lookup"]> {
     const waiters = new Set<() => void>();
     const ended = (result: LookupResult): void => {
       name.problem = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;

@@ -17,7 +17,7 @@ const NEXT_ROUND_MS = 1000;
 const OTHER_FAMILY_MS = 50;
 
 const NO_SUCH_NAME = "the name does not exist";
-const ABSENT: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
+const NO_RECORD_CODES: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
 
 export class SystemNames implements NameSource {
   readonly #readFiles: () => NameFiles;
@@ -138,7 +138,7 @@ function srvTargetsOf(client: DnsClient, service: string): Promise<readonly stri
 }
 
 function noneIfAbsent(error: unknown): readonly string[] {
-  if (ABSENT.has(Object(error).code)) return [];
+  if (NO_RECORD_CODES.has(Object(error).code)) return [];
   throw error;
 }
 
@@ -161,6 +161,6 @@ async function askGetent(name: string): Promise<readonly string[] | null> {
 function askMacOs(name: string): Promise<LookupResult> {
   return lookup(name, { all: true }).then(
     (found) => found.map(({ address }) => address),
-    (error: unknown) => (ABSENT.has(Object(error).code) ? NO_SUCH_NAME : String(Object(error).code)),
+    (error: unknown) => (NO_RECORD_CODES.has(Object(error).code) ? NO_SUCH_NAME : String(Object(error).code)),
   );
 }

@@ -27,12 +27,12 @@ class MemorySocket extends EventEmitter implements ByteStream {
   /** Always accepts the bytes: HTTP/2 flow control already bounds the data in flight. */
   write(bytes: Uint8Array): boolean {
     // Copy the bytes, because the caller reuses its buffer.
-    this.#tell("data", Buffer.from(bytes));
+    this.#emitToPeer("data", Buffer.from(bytes));
     return true;
   }
 
   end(): void {
-    this.#tell("end");
+    this.#emitToPeer("end");
   }
 
   destroy(): void {
@@ -44,7 +44,7 @@ class MemorySocket extends EventEmitter implements ByteStream {
     });
   }
 
-  #tell(event: string, ...values: readonly Buffer[]): void {
+  #emitToPeer(event: string, ...values: readonly Buffer[]): void {
     setImmediate(() => {
       if (this.#other?.destroyed === false) this.#other.emit(event, ...values);
     });

@@ -2,7 +2,7 @@ import type { Content } from "./http2/stream.ts";
 import type { GrpcError } from "./status.ts";
 
 /** What a received message takes in memory beside its bytes. */
-export const MESSAGE_BYTES = 128;
+export const MESSAGE_OVERHEAD_BYTES = 128;
 
 /** What ServerCall and ClientCall have in common. */
 export interface StreamingCall {
@@ -39,7 +39,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
         readBytes = 0;
       }
       for (const message of messages) {
-        readBytes += message.length + MESSAGE_BYTES;
+        readBytes += message.length + MESSAGE_OVERHEAD_BYTES;
         yield message;
       }
       if (this.#messages.length > 0) continue;
@@ -53,11 +53,11 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   /** Sends a framed message (message.ts). Resolves when the send queue is empty, and rejects if the call fails. */
   async send(message: Content): Promise<void> {
     this.call.send(message);
-    await this.room();
+    await this.waitUntilDrained();
   }
 
   /** Resolves when the send queue is empty, and rejects if the call fails. */
-  async room(): Promise<void> {
+  async waitUntilDrained(): Promise<void> {
     for (;;) {
       if (this.#end !== null && this.#end !== "complete") throw this.#end;
       if (this.call.isDrained) return;
@@ -66,7 +66,7 @@ export abstract class MessageStream implements AsyncIterable<Buffer> {
   }
 
   message(message: Buffer): void {
-    this.call.hold(message.length + MESSAGE_BYTES);
+    this.call.hold(message.length + MESSAGE_OVERHEAD_BYTES);
     this.#messages.push(message);
     this.#wakeReader();
   }

@@ -4,7 +4,7 @@
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
  */
-import { part } from "../../base/part.ts";
+import { sliceOrCopy } from "../../base/part.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { RecordReader } from "./http2/record-reader.ts";
@@ -30,12 +30,12 @@ export function sendMessage(
   message: Uint8Array,
 ): void {
   if (message.length <= MAX_COPIED_BYTES) return call.send(frameMessage(message));
-  call.sendPart(prefixOf(message.length));
+  call.sendPart(lengthPrefixOf(message.length));
   call.send(message);
 }
 
 /** Returns the gRPC length prefix for a message of this size. */
-export function prefixOf(byteLength: number): Buffer {
+export function lengthPrefixOf(byteLength: number): Buffer {
   const prefix = Buffer.alloc(PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
   return prefix;
@@ -50,7 +50,7 @@ export function fillPrefix(framed: Buffer): Buffer {
 
 /** Writes the prefix before a complete message. */
 export function writePrefix(writer: MessageWriter): void {
-  writer.bytes(prefixOf(writer.byteLength));
+  writer.bytes(lengthPrefixOf(writer.byteLength));
 }
 
 export interface MessageReceiver {
@@ -71,10 +71,10 @@ export class MessageReader extends RecordReader {
   readonly #maxMessageBytes: number;
   readonly #receiver: MessageReceiver;
   readonly #borrows: boolean;
-  /** The pooled buffer of the last message, to be returned by `giveBack`. */
+  /** The pooled buffer of the last message, to be returned by `releaseBuffer`. */
   #borrowed: Buffer | null = null;
 
-  /** With `borrows`, messages use pooled buffers and are valid only until `giveBack`. */
+  /** With `borrows`, messages use pooled buffers and are valid only until `releaseBuffer`. */
   constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
     super(PREFIX_BYTES);
     this.#borrows = borrows;
@@ -99,19 +99,19 @@ export class MessageReader extends RecordReader {
   }
 
   /** Lets another call use the buffer of the last message. */
-  giveBack(): void {
+  releaseBuffer(): void {
     if (this.#borrowed !== null && this.partialBytes === 0) returnBuffer(this.#borrowed);
     this.#borrowed = null;
   }
 
   protected override allocate(byteLength: number): Buffer {
     // A pooled buffer can be twice the requested size, so a large one is used only if memory is reserved.
-    const isBorrowed = this.#borrows && (this.hasRoom || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
+    const isBorrowed = this.#borrows && (this.hasReservedMemory || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
     return isBorrowed ? (this.#borrowed = borrowBuffer(byteLength)) : super.allocate(byteLength);
   }
 
-  protected override get hasRoom(): boolean {
-    return this.#stream.arrival?.isGranted === true || this.#stream.memory.isUrgent;
+  protected override get hasReservedMemory(): boolean {
+    return this.#stream.inboundMemory?.isGranted === true || this.#stream.memory.isUrgent;
   }
 
   protected recordBytes(bytes: Buffer, at: number): number {
@@ -128,7 +128,7 @@ export class MessageReader extends RecordReader {
     // An earlier message of the same bytes may have ended the call.
     if (this.#stream.isClosed) return;
     if (this.#stream.messages !== null) this.#stream.messages.received += 1;
-    const message = this.#own(bytes, at + PREFIX_BYTES, end);
+    const message = this.#detachMessage(bytes, at + PREFIX_BYTES, end);
     if (bytes[at] === 0) this.#receiver.message(message);
     else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
     else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
@@ -138,10 +138,10 @@ export class MessageReader extends RecordReader {
    * Returns a message that can be kept. One that fits into a frame is part of what the socket delivered, which may be a thousand
    * times as large. So it is copied, unless it is nearly all of that. A larger message already has a buffer of its own.
    */
-  #own(bytes: Buffer, start: number, end: number): Buffer {
+  #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;
     if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-    if (byteLength >= MIN_VIEWED_SHARE * bytes.length) return part(bytes, start, end);
+    if (byteLength >= MIN_VIEWED_SHARE * bytes.length) return sliceOrCopy(bytes, start, end);
     const message = this.allocate(byteLength);
     bytes.copy(message, 0, start, end);
     return message.length === byteLength ? message : message.subarray(0, byteLength);

@@ -7,7 +7,7 @@ const NOT_ACCEPTED = "the other side does not trust the certificate of this proc
 export const HOW_TO_ALLOW_SIGNATURES =
   "the key usage of the certificate lacks digitalSignature: issue it again with that usage (in cfssl: signing)";
 
-const IN_PLAIN_WORDS: Readonly<Record<string, string>> = {
+const TLS_ERROR_EXPLANATIONS: Readonly<Record<string, string>> = {
   "key usage bit incorrect": HOW_TO_ALLOW_SIGNATURES,
   "no shared cipher": "the two sides have no cipher suite in common",
   "unsupported protocol": "the two sides have no version of TLS in common",
@@ -20,7 +20,7 @@ const IN_PLAIN_WORDS: Readonly<Record<string, string>> = {
 export function socketProblem({ message }: Error): string {
   const code = /^error:.*:([A-Z0-9_]+)$/.exec(message)?.[1];
   const problem = code?.replaceAll("_", " ").toLowerCase() ?? message;
-  return IN_PLAIN_WORDS[problem] ?? problem;
+  return TLS_ERROR_EXPLANATIONS[problem] ?? problem;
 }
 
 /** A connection has failed in TLS, or because of a certificate. */

@@ -1,5 +1,5 @@
 /** How gRPC calls end (https://grpc.io/docs/guides/status-codes). */
-import { isDamage } from "../../base/errors.ts";
+import { isCorruptionError } from "../../base/errors.ts";
 import type { HeaderField } from "./http2/hpack/header-table.ts";
 
 export const STATUS = {
@@ -46,22 +46,22 @@ export class GrpcError extends Error {
   }
 }
 
-export const DAMAGED = new GrpcError(
+export const CORRUPT_MEMBER_ERROR = new GrpcError(
   STATUS.dataLoss,
   "this member stops, because a file of it is damaged",
   [],
   "damaged",
 );
 
-/** Returns whether the data is lost on all servers. `DAMAGED` does not count, since it concerns only one member's files. */
+/** Returns whether the data is lost on all servers. `CORRUPT_MEMBER_ERROR` does not count, since it concerns only one member's files. */
 export function isDataLoss(error: GrpcError): boolean {
   if (error.trailers.some(({ name }) => name === DATA_LOSS_TRAILER)) return true;
-  return error.status === STATUS.dataLoss && error.reason !== DAMAGED.reason;
+  return error.status === STATUS.dataLoss && error.reason !== CORRUPT_MEMBER_ERROR.reason;
 }
 
 /** Returns what a call ends with when its handler throws; null for a bug. A damaged file has stopped its server already. */
 export function callErrorOf(error: unknown): GrpcError | null {
-  if (isDamage(error)) return DAMAGED;
+  if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;
   return error instanceof GrpcError ? error : null;
 }
 

@@ -43,7 +43,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   localPath: string | null = null;
   /** The underlying socket, or null while an outgoing connection is being established. */
   #socket: Socket<TcpSocket> | null;
-  #isMade: boolean;
+  #isConnected: boolean;
   /** Bytes that did not fit into the kernel's send buffer, or were written before the connection was established. */
   #unsent: Uint8Array | null = null;
   #isEnding = false;
@@ -51,7 +51,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   constructor(socket: Socket<TcpSocket> | null) {
     super();
     this.#socket = socket;
-    this.#isMade = socket !== null;
+    this.#isConnected = socket !== null;
   }
 
   get remoteAddress(): string | undefined {
@@ -84,7 +84,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
 
   /** Called when the connection is ready, after any TLS handshake. Sends the buffered writes. */
   connected(): void {
-    this.#isMade = true;
+    this.#isConnected = true;
     if (!this.destroyed) this.flush();
   }
 
@@ -93,7 +93,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   writeCopy(bytes: Uint8Array, byteLength: number): boolean {
-    if (this.#unsent !== null || !this.#isMade) {
+    if (this.#unsent !== null || !this.#isConnected) {
       const added = bytes.subarray(0, byteLength);
       this.#unsent = Buffer.concat(this.#unsent === null ? [added] : [this.#unsent, added]);
       return false;
@@ -132,7 +132,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   /** Sends buffered bytes when the socket becomes writable, and emits "drain" once none are left. */
   flush(): void {
     const unsent = this.#unsent;
-    if (unsent === null || !this.#isMade) return;
+    if (unsent === null || !this.#isConnected) return;
     this.#unsent = this.#send(unsent, unsent.length);
     if (this.#unsent !== null) return;
     if (this.#isEnding) this.#socket?.shutdown();

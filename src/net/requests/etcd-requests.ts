@@ -2,10 +2,10 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type {
   DeleteOperation,
-  Operation,
+  KvOperation,
   PutOperation,
   RangeOperation,
-  Transaction,
+  TxnOperation,
 } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
 import {
@@ -20,37 +20,37 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { type LeaseId, type Revision, NO_LEASE } from "../../engine/kv/key-version.ts";
 import { MessageCursor, bytesTag, nearestInteger } from "../../base/protobuf/message-cursor.ts";
 import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
-import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
+import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
 import {
   decodeDelete,
   decodePut,
   decodeRange,
   decodeTransaction,
 } from "../../engine/kv/txn/transaction-codec.ts";
-import { decoded } from "./request-cursor.ts";
-import { fieldIn, fieldsIn, type Etcd } from "../wire/etcd-codec.ts";
+import { decodeWithinLimits } from "./request-cursor.ts";
+import { fieldDecoder, messageDecoder, type Etcd } from "../wire/etcd-codec.ts";
 
-const itself = (operation: Operation): KeyAccess => ({ operation });
+const accessOf = (operation: KvOperation): KeyAccess => ({ operation });
 
 export const RANGE: RequestFormat<RangeOperation> = {
-  decode: (bytes) => decoded(bytes, decodeRange),
-  keys: itself,
+  decode: (bytes) => decodeWithinLimits(bytes, decodeRange),
+  keys: accessOf,
 };
 
-export const PUT: RequestFormat<ViewedPut | PutOperation> = {
-  decode: (bytes, limits) => decoded(bytes, anyPut, limits),
-  keys: (put) => itself(put instanceof ViewedPut ? putOf(put.key, put.valueBytes) : put),
+export const PUT: RequestFormat<ZeroCopyPut | PutOperation> = {
+  decode: (bytes, limits) => decodeWithinLimits(bytes, decodeAnyPut, limits),
+  keys: (put) => accessOf(put instanceof ZeroCopyPut ? putOf(put.key, put.valueBytes) : put),
 };
 
 export const DELETE: RequestFormat<DeleteOperation> = {
-  decode: (bytes, limits) => decoded(bytes, decodeDelete, limits),
-  keys: itself,
+  decode: (bytes, limits) => decodeWithinLimits(bytes, decodeDelete, limits),
+  keys: accessOf,
 };
 
-export const TXN: RequestFormat<Transaction> = {
+export const TXN: RequestFormat<TxnOperation> = {
   decode: (bytes, limits) =>
-    decoded(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
-  keys: itself,
+    decodeWithinLimits(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
+  keys: accessOf,
 };
 
 /** LeaseGrant and LeaseRevoke count as writes by their user, although they name no key. */
@@ -64,38 +64,38 @@ interface LeaderKey extends Omit<Etcd["LeaderKey"], "rev"> {
 
 export const LOCK: RequestFormat<Candidate> = {
   decode: (bytes) => ({
-    ...decoded(bytes, fieldsIn("LockRequest")),
+    ...decodeWithinLimits(bytes, messageDecoder("LockRequest")),
     value: "",
   }),
-  keys: entering,
+  keys: candidateKeyAccess,
 };
 
 export const CAMPAIGN: RequestFormat<Candidate> = {
-  decode: (bytes) => decoded(bytes, fieldsIn("CampaignRequest")),
-  keys: entering,
+  decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("CampaignRequest")),
+  keys: candidateKeyAccess,
 };
 
 export const UNLOCK: RequestFormat<ByteString> = {
-  decode: (bytes) => decoded(bytes, fieldsIn("UnlockRequest")).key,
-  keys: (key) => itself(deleteOf(key)),
+  decode: (bytes) => decodeWithinLimits(bytes, messageDecoder("UnlockRequest")).key,
+  keys: (key) => accessOf(deleteOf(key)),
 };
 
 export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
   decode(bytes) {
-    const { leader, value } = decoded(bytes, fieldsIn("ProclaimRequest"));
+    const { leader, value } = decodeWithinLimits(bytes, messageDecoder("ProclaimRequest"));
     return { ...leaderKeyOf(leader), value };
   },
   keys: ({ name, key, value, lease }) => ({ name, operation: checkedPut(key, value, lease) }),
 };
 
 export const RESIGN: RequestFormat<LeaderKey> = {
-  decode: (bytes) => leaderKeyOf(decoded(bytes, fieldsIn("ResignRequest")).leader),
+  decode: (bytes) => leaderKeyOf(decodeWithinLimits(bytes, messageDecoder("ResignRequest")).leader),
   keys: ({ name, key }) => ({ name, operation: deleteOf(key) }),
 };
 
 /** The format of Leader and Observe requests, which decode to the election's name. */
 export const ELECTION: RequestFormat<ByteString> = {
-  decode: (bytes) => decoded(bytes, fieldIn("LeaderRequest", "name")),
+  decode: (bytes) => decodeWithinLimits(bytes, fieldDecoder("LeaderRequest", "name")),
   keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
 };
 
@@ -108,7 +108,7 @@ export function keyInQueue(name: ByteString, lease: LeaseId): ByteString {
   return `${name}/${lease.toString(16)}`;
 }
 
-function entering({ name, lease, value }: Candidate): KeyAccess {
+function candidateKeyAccess({ name, lease, value }: Candidate): KeyAccess {
   const operation = checkedPut(keyInQueue(name, lease), value, lease);
   return { name, operation, ...(lease === NO_LEASE && { within: queueOf(name) }) };
 }
@@ -123,18 +123,18 @@ function leaderKeyOf(leader: Etcd["LeaderKey"] | null): LeaderKey {
   return { ...leader, rev: nearestInteger(leader.rev) };
 }
 
-function anyPut(cursor: MessageCursor): ViewedPut | PutOperation {
-  return plainPut(cursor) ?? decodePut(cursor);
+function decodeAnyPut(cursor: MessageCursor): ZeroCopyPut | PutOperation {
+  return decodeSimplePut(cursor) ?? decodePut(cursor);
 }
 
 /** Decodes the common Put that has only a key and a value, or returns null. Does not move the caller's cursor. */
-function plainPut({ bytes, at, end }: MessageCursor): ViewedPut | null {
+function decodeSimplePut({ bytes, at, end }: MessageCursor): ZeroCopyPut | null {
   const cursor = new MessageCursor(bytes, at, end);
   if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
   const key = cursor.byteString();
   if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
   const length = cursor.integer();
   return cursor.at + length === end
-    ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)
+    ? new ZeroCopyPut(key, { bytes, start: cursor.at, length }, null, null)
     : null;
 }

@@ -8,13 +8,13 @@ import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
 import type { ServedRpc } from "../wire/rpc.ts";
 import { singleKey } from "../../engine/kv/key-range.ts";
 
-export const GET_KEY: RequestFormat<GetKey> = { keys: ({ key }) => getting(key) };
-export const GET_ARG: RequestFormat<StringArg> = { keys: ({ arg }) => getting(arg) };
-export const PUT_ONE: RequestFormat<KeyValue> = { keys: (write) => ({ operation: putting(write) }) };
+export const GET_KEY: RequestFormat<GetKey> = { keys: ({ key }) => readAccessOf(key) };
+export const GET_ARG: RequestFormat<StringArg> = { keys: ({ arg }) => readAccessOf(arg) };
+export const PUT_ONE: RequestFormat<KeyValue> = { keys: (write) => ({ operation: putOperationOf(write) }) };
 
 export const PUT_MANY: RequestFormat<PutManyArgs> = {
   keys({ writes }) {
-    const success = writes.map((bytes) => putting(splitWrite(bytes)));
+    const success = writes.map((bytes) => putOperationOf(splitWrite(bytes)));
     return { operation: { kind: "transaction", compare: [], success, failure: [] } };
   },
 };
@@ -31,10 +31,10 @@ export function withCodec<Request, Answer extends object>(
   return { decode: codec.requestDeserialize, encode: (answer) => codec.responseSerialize(answer as Answer) };
 }
 
-function getting(key: Buffer): KeyAccess {
+function readAccessOf(key: Buffer): KeyAccess {
   return { operation: readOf(singleKey(key.toString("latin1"))) };
 }
 
-function putting({ key, value }: EncodedWrite): PutOperation {
+function putOperationOf({ key, value }: EncodedWrite): PutOperation {
   return putOf(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
 }

@@ -1,7 +1,7 @@
 /** Limits the work of decoding a request, which is done before the rights of its client are known. */
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { invalid } from "../../base/received.ts";
-import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "./request-limits.ts";
+import { DEFAULT_REQUEST_LIMITS, maxTotalOperations, type RequestLimits } from "./request-limits.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { argumentError } from "../wire/etcd-errors.ts";
 
@@ -18,7 +18,7 @@ export function requestCursor(
 ): MessageCursor {
   if (request.length > limits.maxBytes) throw invalid("request is too large");
   const cursor = new MessageCursor(request);
-  const integers = INTEGERS_PER_OPERATION * maxOperationsInAll(limits);
+  const integers = INTEGERS_PER_OPERATION * maxTotalOperations(limits);
   return request.length <= integers ? cursor : new CountingCursor(cursor, { integers });
 }
 
@@ -43,7 +43,11 @@ class CountingCursor extends MessageCursor {
 }
 
 /** Decodes a request within the limits. Throws GrpcError if it is malformed or inconsistent. */
-export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R, limits?: RequestLimits): R {
+export function decodeWithinLimits<R>(
+  request: Buffer,
+  decode: (cursor: MessageCursor) => R,
+  limits?: RequestLimits,
+): R {
   try {
     return decode(requestCursor(request, limits));
   } catch (error) {

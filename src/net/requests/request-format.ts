@@ -5,7 +5,7 @@
 import type { ByteRange, ByteString } from "../../base/byte-string.ts";
 import type {
   DeleteOperation,
-  Operation,
+  KvOperation,
   PutOperation,
   RangeOperation,
 } from "../../engine/kv/txn/transaction.ts";
@@ -16,7 +16,7 @@ import type { RequestLimits } from "./request-limits.ts";
 /** What a request does to keys. */
 export interface KeyAccess {
   /** The equivalent etcd KV operation, or null for a write that names no key. */
-  readonly operation: Operation | null;
+  readonly operation: KvOperation | null;
   /** What logs show in place of the key, such as the name of a lock. */
   readonly name?: ByteString;
   /** The caller needs no right to the whole range, and gets the part that it may read. */

@@ -19,10 +19,10 @@ export const DEFAULT_REQUEST_LIMITS: RequestLimits = {
 };
 
 /** Returns the limit on operations in a transaction including all nested ones. The default allows one full level of nesting. */
-export function maxOperationsInAll({ maxOperations }: RequestLimits): number {
+export function maxTotalOperations({ maxOperations }: RequestLimits): number {
   return 32 * Math.max(maxOperations, MAX_OPERATIONS);
 }
 
-export function isRaised({ maxOperations, maxBytes }: RequestLimits): boolean {
+export function exceedsDefaultLimits({ maxOperations, maxBytes }: RequestLimits): boolean {
   return maxOperations > MAX_OPERATIONS || maxBytes > MAX_ETCD_REQUEST_BYTES;
 }

@@ -4,7 +4,7 @@ import { invalid } from "../../base/received.ts";
 /** The metadata key of the retry ids. Only servers that report `retryScope` in WhoAmI support it. */
 export const CLIENT_CALL = "raftkv-client-call";
 
-export interface ClientCall {
+export interface ClientRetryIds {
   /** 32 random hex digits. Only a hash of them is in the log. */
   readonly secret: string;
   /** The UTF-8 bytes of a user's name, in hex. No other user can use the ids. "": only the secret protects them. */
@@ -16,15 +16,15 @@ export interface ClientCall {
   readonly sinceRevision: number | null;
 }
 
-const FORM = /^([0-9a-f]{32})\/((?:[0-9a-f]{2})*)\/(\d{1,15})\/(\d{1,15})\/(\d{1,16})?$/;
+const RETRY_IDS_PATTERN = /^([0-9a-f]{32})\/((?:[0-9a-f]{2})*)\/(\d{1,15})\/(\d{1,15})\/(\d{1,16})?$/;
 
-export function formatClientCall({ secret, user, call, pending, sinceRevision }: ClientCall): string {
+export function formatClientCall({ secret, user, call, pending, sinceRevision }: ClientRetryIds): string {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
 /** Parses the retry ids from their metadata value. Throws RaftKvError "invalidArgument". */
-export function parseClientCall(text: string): ClientCall {
-  const [, secret, user = "", call, pending, since] = FORM.exec(text) ?? [];
+export function parseClientCall(text: string): ClientRetryIds {
+  const [, secret, user = "", call, pending, since] = RETRY_IDS_PATTERN.exec(text) ?? [];
   if (secret === undefined || Number(pending) < 1 || Number(pending) > Number(call))
     throw invalid(`${CLIENT_CALL} must be SECRET/USER/CALL/PENDING/[REVISION], with PENDING from 1 to CALL`);
   return {

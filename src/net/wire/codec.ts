@@ -3,7 +3,7 @@
  * requests are checked here, so that the core can rely on them: an impossible number or entry is refused with RaftKvError
  * "invalidArgument". A message whose fields have the names of raft.proto is sent as it is.
  */
-import { checkCommand } from "../../engine/kv/commands/command-codec.ts";
+import { validateEncodedCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
@@ -17,7 +17,7 @@ import type {
 } from "../../engine/raft/message.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { counter } from "../../base/received.ts";
+import { checkedCounter } from "../../base/received.ts";
 import type {
   AppendEntriesArgs,
   ReadIndexArgs,
@@ -34,10 +34,10 @@ import type {
 export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
   return {
     kind: "requestVote",
-    term: counter("term", args.term),
-    candidateId: counter("candidateId", args.candidateId),
-    lastLogIndex: counter("lastLogIndex", args.lastLogIndex),
-    lastLogTerm: counter("lastLogTerm", args.lastLogTerm),
+    term: checkedCounter("term", args.term),
+    candidateId: checkedCounter("candidateId", args.candidateId),
+    lastLogIndex: checkedCounter("lastLogIndex", args.lastLogIndex),
+    lastLogTerm: checkedCounter("lastLogTerm", args.lastLogTerm),
     preVote: args.preVote,
     electionTimeoutMs: args.electionTimeoutMs,
     history: args.history ?? undefined,
@@ -47,7 +47,7 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
 
 export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVoteReply {
   const { term, voteGranted, timeOfDayMs } = reply;
-  return { kind: "requestVoteReply", term: counter("term", term), voteGranted, timeOfDayMs };
+  return { kind: "requestVoteReply", term: checkedCounter("term", term), voteGranted, timeOfDayMs };
 }
 
 export function readIndexFromWire({ askerId: id, askerTerm: term, runId }: ReadIndexArgs): ReadIndex {
@@ -83,15 +83,15 @@ export function appendEntriesToWire(
 }
 
 export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
-  const prevLogIndex = counter("prevLogIndex", args.prevLogIndex);
+  const prevLogIndex = checkedCounter("prevLogIndex", args.prevLogIndex);
   return {
     kind: "appendEntries",
-    term: counter("term", args.term),
-    leaderId: counter("leaderId", args.leaderId),
+    term: checkedCounter("term", args.term),
+    leaderId: checkedCounter("leaderId", args.leaderId),
     prevLogIndex,
-    prevLogTerm: counter("prevLogTerm", args.prevLogTerm),
+    prevLogTerm: checkedCounter("prevLogTerm", args.prevLogTerm),
     entries: args.entries.map((cursor, position) => entryFromWire(prevLogIndex + 1 + position, cursor)),
-    leaderCommit: counter("leaderCommit", args.leaderCommit),
+    leaderCommit: checkedCounter("leaderCommit", args.leaderCommit),
     // Only the sender uses the round, so it is not transmitted.
     round: 0,
     history: args.history ?? undefined,
@@ -119,12 +119,12 @@ export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<Wi
 }
 
 export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): AppendEntriesReply {
-  const index = counter("conflictIndex", reply.conflictIndex);
+  const index = checkedCounter("conflictIndex", reply.conflictIndex);
   return {
     kind: "appendEntriesReply",
-    term: counter("term", reply.term),
+    term: checkedCounter("term", reply.term),
     success: reply.success,
-    conflict: index === 0 ? null : { index, term: counter("conflictTerm", reply.conflictTerm) },
+    conflict: index === 0 ? null : { index, term: checkedCounter("conflictTerm", reply.conflictTerm) },
     diskFull: reply.diskFull,
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
@@ -137,22 +137,26 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
 }
 
 export function timeoutNowFromWire({ term, leaderId }: TimeoutNowArgs): TimeoutNow {
-  return { kind: "timeoutNow", term: counter("term", term), leaderId: counter("leaderId", leaderId) };
+  return {
+    kind: "timeoutNow",
+    term: checkedCounter("term", term),
+    leaderId: checkedCounter("leaderId", leaderId),
+  };
 }
 
 export function timeoutNowReplyFromWire({ term, success }: WireTimeoutNowReply): TimeoutNowReply {
-  return { kind: "timeoutNowReply", term: counter("term", term), success };
+  return { kind: "timeoutNowReply", term: checkedCounter("term", term), success };
 }
 
 export function readIndexReplyFromWire({ index, indexTerm, code }: WireReadIndexReply): ReadIndexReply {
-  const readIndex = code === "OK" ? counter("read index", index) : null;
+  const readIndex = code === "OK" ? checkedCounter("read index", index) : null;
   return { kind: "readIndexReply", readIndex, ...(indexTerm > 0 ? { indexTerm } : {}) };
 }
 
 /** Decodes a log entry and validates its command, which is not validated again before it is applied. */
 function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
   const entry = decodeEntry(index, cursor);
-  if (entry.payload.kind === "command") checkCommand(entry.payload.command);
+  if (entry.payload.kind === "command") validateEncodedCommand(entry.payload.command);
   return entry;
 }
 

@@ -37,7 +37,7 @@ export const services = Object.fromEntries(
 ) as { readonly [S in ServiceName]: FramedRpcs & Readonly<Record<keyof ServiceRpcs[S], FramedRpc>> };
 
 /** Returns the codec of a message of raft.proto. */
-export function codecOf<Name extends keyof Messages & `raft.${string}`>(
+export function raftCodecOf<Name extends keyof Messages & `raft.${string}`>(
   name: Name,
 ): MessageCodec<Messages[Name]> {
   return MessageCodec.of(schema.lookupType(name));

@@ -56,12 +56,12 @@ export function encodeFields<Type extends keyof Etcd>(type: Type, fields: Fields
 }
 
 /** Returns a decoder for a whole message. */
-export function fieldsIn<Type extends keyof Etcd>(type: Type): Decode<Etcd[Type]> {
+export function messageDecoder<Type extends keyof Etcd>(type: Type): Decode<Etcd[Type]> {
   return (cursor) => codecOf(type).read(cursor);
 }
 
 /** Returns a decoder for the first occurrence of one field. */
-export function fieldIn<Type extends keyof Etcd, Name extends keyof Etcd[Type]>(
+export function fieldDecoder<Type extends keyof Etcd, Name extends keyof Etcd[Type]>(
   type: Type,
   name: Name,
 ): Decode<Etcd[Type][Name]> {
@@ -69,7 +69,7 @@ export function fieldIn<Type extends keyof Etcd, Name extends keyof Etcd[Type]>(
 }
 
 /** Returns a decoder for the requests of a method. The schema is loaded when the first one arrives. */
-export function requestIn(service: string, method: string): Decode<object> {
+export function requestDecoder(service: string, method: string): Decode<object> {
   const load = (): MessageCodec => {
     const type = methodIn(etcdSchema(), service, method).resolvedRequestType;
     return MessageCodec.of(defined(type, `no RPC ${service}.${method}`), OPTIONS);

@@ -1,18 +1,18 @@
 /** Converts the queries and answers of the service History to its messages in raft.proto, and back. */
 import { invalid } from "../../base/received.ts";
 import type {
-  Change,
+  HistoryChange,
   ChangesPage,
   ChangesQuery,
-  Moment,
-  MomentQuery,
+  RevisionTime,
+  RevisionTimeQuery,
   PastVersion,
   Stamp,
 } from "../../engine/kv/history/history-types.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
-import { rangeOf } from "../../engine/kv/txn/transaction-codec.ts";
-import { codecOf } from "./definition.ts";
+import { keyRangeFromEtcd } from "../../engine/kv/txn/transaction-codec.ts";
+import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type {
   Change as WireChange,
@@ -25,34 +25,38 @@ import type {
 export const CHANGES: ServedRpc<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
   requestSerialize: ({ range, ...rest }) =>
-    codecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
+    raftCodecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
   requestDeserialize: (bytes) => {
-    const { key, rangeEnd, ...rest } = codecOf("raft.ChangesArgs").decode(bytes);
+    const { key, rangeEnd, ...rest } = raftCodecOf("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
       if (rest[name] < 0) throw invalid(`${name} must not be negative`);
     if (key.length + rangeEnd.length === 0)
       throw invalid("key is empty: give a key, or a range with rangeEnd");
-    return { ...rest, range: rangeOf(key.toString("latin1"), rangeEnd.toString("latin1")) };
+    return { ...rest, range: keyRangeFromEtcd(key.toString("latin1"), rangeEnd.toString("latin1")) };
   },
   responseSerialize: ({ changes, isPartial, ...rest }) =>
-    codecOf("raft.ChangesReply").encode({ ...rest, changes: changes.map(wireChange), partial: isPartial }),
+    raftCodecOf("raft.ChangesReply").encode({
+      ...rest,
+      changes: changes.map(wireChange),
+      partial: isPartial,
+    }),
   responseDeserialize: (bytes) => {
-    const { changes, partial, ...rest } = codecOf("raft.ChangesReply").decode(bytes);
+    const { changes, partial, ...rest } = raftCodecOf("raft.ChangesReply").decode(bytes);
     return { ...rest, changes: changes.map(changeOf), isPartial: partial };
   },
 };
 
-export const MOMENT: ServedRpc<MomentQuery, Moment> = {
+export const MOMENT: ServedRpc<RevisionTimeQuery, RevisionTime> = {
   path: "/raft.History/Moment",
-  requestSerialize: (query) => codecOf("raft.MomentArgs").encode(query),
+  requestSerialize: (query) => raftCodecOf("raft.MomentArgs").encode(query),
   requestDeserialize: (bytes) => {
-    const { revision, timeMs } = codecOf("raft.MomentArgs").decode(bytes);
+    const { revision, timeMs } = raftCodecOf("raft.MomentArgs").decode(bytes);
     if (revision < 0) throw invalid("revision must not be negative");
     if (revision > 0 && timeMs !== 0) throw invalid("give either revision or timeMs");
     return revision > 0 ? { revision } : { timeMs };
   },
-  responseSerialize: (moment) => codecOf("raft.MomentReply").encode(moment),
-  responseDeserialize: (bytes) => codecOf("raft.MomentReply").decode(bytes),
+  responseSerialize: (moment) => raftCodecOf("raft.MomentReply").encode(moment),
+  responseDeserialize: (bytes) => raftCodecOf("raft.MomentReply").decode(bytes),
 };
 
 function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
@@ -62,7 +66,13 @@ function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
   return { key: start, rangeEnd: end ?? "\0" };
 }
 
-function wireChange({ key, stamp, previous, isPreviousCompacted, ...current }: Change): Outgoing<WireChange> {
+function wireChange({
+  key,
+  stamp,
+  previous,
+  isPreviousCompacted,
+  ...current
+}: HistoryChange): Outgoing<WireChange> {
   return {
     key,
     current: { ...current, lease: leaseText(current.lease) },
@@ -72,7 +82,7 @@ function wireChange({ key, stamp, previous, isPreviousCompacted, ...current }: C
   };
 }
 
-function changeOf({ key, current, stamp, previous, previousCompacted }: WireChange): Change {
+function changeOf({ key, current, stamp, previous, previousCompacted }: WireChange): HistoryChange {
   return {
     ...versionOf(current),
     key: key.toString("latin1"),

@@ -2,7 +2,7 @@
 import { textOf } from "../../base/byte-string.ts";
 import { invalid } from "../../base/received.ts";
 import { MEASURES, type Limit, type Measure } from "../../engine/kv/limits.ts";
-import { codecOf } from "./definition.ts";
+import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 import type { Limit as LimitMessage, ListLimitsArgs, Outgoing } from "./wire.ts";
 
@@ -30,12 +30,12 @@ export interface LimitList {
 function changeRpc(path: string): ServedRpc<Limit, LimitChange> {
   return {
     path,
-    requestSerialize: (limit) => codecOf("raft.Limit").encode(messageOf(limit)),
-    requestDeserialize: (bytes) => limitOf(codecOf("raft.Limit").decode(bytes)),
+    requestSerialize: (limit) => raftCodecOf("raft.Limit").encode(messageOf(limit)),
+    requestDeserialize: (bytes) => limitOf(raftCodecOf("raft.Limit").decode(bytes)),
     responseSerialize: ({ former }) =>
-      codecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
+      raftCodecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
     responseDeserialize: (bytes) => {
-      const { former } = codecOf("raft.LimitChange").decode(bytes);
+      const { former } = raftCodecOf("raft.LimitChange").decode(bytes);
       return { former: former && limitOf(former) };
     },
   };
@@ -46,15 +46,15 @@ export const REMOVE_LIMIT: ServedRpc<Limit, LimitChange> = changeRpc("/raft.Limi
 
 export const LIST_LIMITS: ServedRpc<ListLimitsArgs, LimitList> = {
   path: "/raft.Limits/ListLimits",
-  requestSerialize: (request) => codecOf("raft.ListLimitsArgs").encode(request),
-  requestDeserialize: (bytes) => codecOf("raft.ListLimitsArgs").decode(bytes),
+  requestSerialize: (request) => raftCodecOf("raft.ListLimitsArgs").encode(request),
+  requestDeserialize: (bytes) => raftCodecOf("raft.ListLimitsArgs").decode(bytes),
   responseSerialize: ({ limits, silentMembers }) =>
-    codecOf("raft.LimitList").encode({
+    raftCodecOf("raft.LimitList").encode({
       limits: limits.map(({ limit, uses }) => ({ limit: messageOf(limit), uses })),
       silentMembers,
     }),
   responseDeserialize: (bytes) => {
-    const { limits, silentMembers } = codecOf("raft.LimitList").decode(bytes);
+    const { limits, silentMembers } = raftCodecOf("raft.LimitList").decode(bytes);
     return { limits: limits.map(({ limit, uses }) => ({ limit: limitOf(limit), uses })), silentMembers };
   },
 };

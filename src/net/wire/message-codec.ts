@@ -10,7 +10,7 @@ import type { ByteChain } from "../../base/byte-chain.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { writePrefix } from "../grpc/message.ts";
-import { type Shortcut, SHORTCUTS } from "./shortcuts.ts";
+import { type FastCodec, FAST_CODECS } from "./shortcuts.ts";
 import type { ListWriter, Outgoing } from "./wire.ts";
 import { invalid } from "../../base/received.ts";
 
@@ -45,7 +45,7 @@ export interface CodecOptions {
 export const RAFT_OPTIONS: CodecOptions = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 10_000,
-  shortcuts: SHORTCUTS,
+  shortcuts: FAST_CODECS,
 };
 
 /** What a received message has in place of an absent field. */
@@ -88,7 +88,7 @@ export class MessageCodec<M extends object = object> {
   readonly #byNumber: readonly (Field | undefined)[];
   readonly #absent: Readonly<Message>;
   readonly #maxFields: number;
-  readonly #shortcut: Shortcut<M> | undefined;
+  readonly #shortcut: FastCodec<M> | undefined;
 
   /** Returns the codec of a message, whose generated type is `M`. */
   static of<M extends object = object>(
@@ -102,7 +102,7 @@ export class MessageCodec<M extends object = object> {
     // The codec is registered before its fields, because a transaction can contain transactions.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFields = options.maxFields;
-    this.#shortcut = options.shortcuts?.[type.fullName] as Shortcut<M> | undefined;
+    this.#shortcut = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
     this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;

@@ -2,7 +2,7 @@
  * Hand-written fast codecs for the messages that members exchange for every write and read. The generic MessageCodec is
  * several times slower, and serves as the fallback for a message with a rare field.
  */
-import { part } from "../../base/part.ts";
+import { sliceOrCopy } from "../../base/part.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type {
@@ -18,7 +18,7 @@ import type {
 /** An optional field that is absent is undefined. */
 type Incoming<M> = { readonly [Field in keyof Required<M>]: M[Field] };
 
-export interface Shortcut<M> {
+export interface FastCodec<M> {
   /** Returns false, and writes nothing, if the message has a rare field. */
   readonly write: (out: MessageWriter, message: Outgoing<M>) => boolean;
   /** Returns null if the message has a rare field. The cursor has then moved. */
@@ -33,7 +33,7 @@ const NO_BYTES = Buffer.alloc(0);
 const NONE: readonly never[] = [];
 
 /** The fields of the last message that was scanned. */
-class UsualFields {
+class ScannedFields {
   clusterId = "";
   /** The elements of the message's only repeated field. */
   list: MessageCursor[] = [];
@@ -111,7 +111,7 @@ class UsualFields {
   }
 }
 
-const usual = new UsualFields();
+const scanned = new ScannedFields();
 
 /** No field has the number 0, so its bit says that the message has CLUSTER_ID. */
 const HAS_CLUSTER_ID = 1;
@@ -148,14 +148,14 @@ const APPEND = {
 const APPEND_BITS = bitsOf(APPEND) | HAS_CLUSTER_ID;
 const ENTRIES = 5;
 
-const appendEntries: Shortcut<AppendEntriesArgs> = {
+const appendEntries: FastCodec<AppendEntriesArgs> = {
   write(out, message) {
     const { entries } = message;
     if (message.history !== undefined || typeof entries !== "function") return false;
     writeOptional(out, APPEND.runId, message.runId);
     writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
     writeOptional(out, APPEND.to, message.to);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
@@ -165,24 +165,24 @@ const appendEntries: Shortcut<AppendEntriesArgs> = {
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, APPEND_BITS, bytesTag(ENTRIES))) return null;
+    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES))) return null;
     return {
-      term: usual.integer(APPEND.term),
-      leaderId: usual.integer(APPEND.leaderId),
-      prevLogIndex: usual.integer(APPEND.prevLogIndex),
-      prevLogTerm: usual.integer(APPEND.prevLogTerm),
-      entries: usual.takeList(),
-      leaderCommit: usual.integer(APPEND.leaderCommit),
-      clusterId: usual.clusterId,
-      to: usual.optional(APPEND.to),
-      toIncarnation: usual.optional(APPEND.toIncarnation),
+      term: scanned.integer(APPEND.term),
+      leaderId: scanned.integer(APPEND.leaderId),
+      prevLogIndex: scanned.integer(APPEND.prevLogIndex),
+      prevLogTerm: scanned.integer(APPEND.prevLogTerm),
+      entries: scanned.takeList(),
+      leaderCommit: scanned.integer(APPEND.leaderCommit),
+      clusterId: scanned.clusterId,
+      to: scanned.optional(APPEND.to),
+      toIncarnation: scanned.optional(APPEND.toIncarnation),
       history: null,
-      runId: usual.optional(APPEND.runId),
+      runId: scanned.optional(APPEND.runId),
     };
   },
 };
 
-const APPENDED = {
+const APPEND_REPLY = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -195,38 +195,38 @@ const APPENDED = {
   isWatched: 27,
   electionTimeoutMs: 28,
 } as const;
-const APPENDED_BITS = bitsOf(APPENDED);
+const APPEND_REPLY_BITS = bitsOf(APPEND_REPLY);
 
-const appendEntriesReply: Shortcut<WireAppendEntriesReply> = {
+const appendEntriesReply: FastCodec<WireAppendEntriesReply> = {
   write(out, message) {
     if (message.history !== undefined) return false;
-    writeOptional(out, APPENDED.electionTimeoutMs, message.electionTimeoutMs);
-    writeFlag(out, APPENDED.isWatched, message.isWatched);
-    writeOptional(out, APPENDED.timeOfDayMs, message.timeOfDayMs);
-    writeOptional(out, APPENDED.roomBytes, message.roomBytes);
-    writeFlag(out, APPENDED.isWritingSlowly, message.isWritingSlowly);
-    writeFlag(out, APPENDED.cannotCallLeader, message.cannotCallLeader);
-    writeFlag(out, APPENDED.diskFull, message.diskFull);
-    writeInteger(out, APPENDED.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPENDED.conflictIndex, message.conflictIndex);
-    writeFlag(out, APPENDED.success, message.success);
-    writeInteger(out, APPENDED.term, message.term);
+    writeOptional(out, APPEND_REPLY.electionTimeoutMs, message.electionTimeoutMs);
+    writeFlag(out, APPEND_REPLY.isWatched, message.isWatched);
+    writeOptional(out, APPEND_REPLY.timeOfDayMs, message.timeOfDayMs);
+    writeOptional(out, APPEND_REPLY.roomBytes, message.roomBytes);
+    writeFlag(out, APPEND_REPLY.isWritingSlowly, message.isWritingSlowly);
+    writeFlag(out, APPEND_REPLY.cannotCallLeader, message.cannotCallLeader);
+    writeFlag(out, APPEND_REPLY.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY.conflictIndex, message.conflictIndex);
+    writeFlag(out, APPEND_REPLY.success, message.success);
+    writeInteger(out, APPEND_REPLY.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, APPENDED_BITS)) return null;
+    if (!scanned.scan(cursor, APPEND_REPLY_BITS)) return null;
     return {
-      term: usual.integer(APPENDED.term),
-      success: usual.flag(APPENDED.success),
-      conflictIndex: usual.integer(APPENDED.conflictIndex),
-      conflictTerm: usual.integer(APPENDED.conflictTerm),
-      diskFull: usual.flag(APPENDED.diskFull),
-      cannotCallLeader: usual.flag(APPENDED.cannotCallLeader),
-      isWritingSlowly: usual.flag(APPENDED.isWritingSlowly),
-      roomBytes: usual.optional(APPENDED.roomBytes),
-      timeOfDayMs: usual.optional(APPENDED.timeOfDayMs),
-      isWatched: usual.flag(APPENDED.isWatched),
-      electionTimeoutMs: usual.optional(APPENDED.electionTimeoutMs),
+      term: scanned.integer(APPEND_REPLY.term),
+      success: scanned.flag(APPEND_REPLY.success),
+      conflictIndex: scanned.integer(APPEND_REPLY.conflictIndex),
+      conflictTerm: scanned.integer(APPEND_REPLY.conflictTerm),
+      diskFull: scanned.flag(APPEND_REPLY.diskFull),
+      cannotCallLeader: scanned.flag(APPEND_REPLY.cannotCallLeader),
+      isWritingSlowly: scanned.flag(APPEND_REPLY.isWritingSlowly),
+      roomBytes: scanned.optional(APPEND_REPLY.roomBytes),
+      timeOfDayMs: scanned.optional(APPEND_REPLY.timeOfDayMs),
+      isWatched: scanned.flag(APPEND_REPLY.isWatched),
+      electionTimeoutMs: scanned.optional(APPEND_REPLY.electionTimeoutMs),
       history: null,
     };
   },
@@ -236,50 +236,50 @@ const FORWARD = { checkedIndex: 2, from: 3, to: 17 } as const;
 const FORWARD_BITS = bitsOf(FORWARD) | HAS_CLUSTER_ID;
 const COMMANDS = 1;
 
-const forward: Shortcut<ForwardArgs> = {
+const forward: FastCodec<ForwardArgs> = {
   write(out, message) {
     const { commands } = message;
     if (typeof commands !== "function") return false;
     writeOptional(out, FORWARD.to, message.to);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS))) return null;
+    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS))) return null;
     return {
-      commands: usual.takeList().map(({ bytes, at, end }) => part(bytes, at, end)),
-      checkedIndex: usual.integer(FORWARD.checkedIndex),
-      from: usual.optional(FORWARD.from),
-      clusterId: usual.clusterId,
-      to: usual.optional(FORWARD.to),
+      commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
+      checkedIndex: scanned.integer(FORWARD.checkedIndex),
+      from: scanned.optional(FORWARD.from),
+      clusterId: scanned.clusterId,
+      to: scanned.optional(FORWARD.to),
     };
   },
 };
 
-const FORWARDED = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
-const FORWARDED_BITS = bitsOf(FORWARDED);
+const FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 } as const;
+const FORWARD_REPLY_BITS = bitsOf(FORWARD_REPLY);
 
-const leaderReply: Shortcut<WireLeaderReply> = {
+const leaderReply: FastCodec<WireLeaderReply> = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined) return false;
-    writeInteger(out, FORWARDED.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARDED.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARDED.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARDED.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, FORWARDED_BITS)) return null;
+    if (!scanned.scan(cursor, FORWARD_REPLY_BITS)) return null;
     return {
-      accepted: usual.integer(FORWARDED.accepted),
+      accepted: scanned.integer(FORWARD_REPLY.accepted),
       refusal: "",
-      rightsIndex: usual.integer(FORWARDED.rightsIndex),
-      committedIndex: usual.integer(FORWARDED.committedIndex),
-      committedTerm: usual.integer(FORWARDED.committedTerm),
+      rightsIndex: scanned.integer(FORWARD_REPLY.rightsIndex),
+      committedIndex: scanned.integer(FORWARD_REPLY.committedIndex),
+      committedTerm: scanned.integer(FORWARD_REPLY.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -292,51 +292,51 @@ const leaderReply: Shortcut<WireLeaderReply> = {
 const READ_INDEX = { supportedVersion: 17, askerId: 18, askerTerm: 19, runId: 31 } as const;
 const READ_INDEX_BITS = bitsOf(READ_INDEX) | HAS_CLUSTER_ID;
 
-const readIndex: Shortcut<ReadIndexArgs> = {
+const readIndex: FastCodec<ReadIndexArgs> = {
   write(out, message) {
     writeOptional(out, READ_INDEX.runId, message.runId);
     writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX.askerId, message.askerId);
     writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, READ_INDEX_BITS)) return null;
+    if (!scanned.scan(cursor, READ_INDEX_BITS)) return null;
     return {
-      clusterId: usual.clusterId,
-      supportedVersion: usual.optional(READ_INDEX.supportedVersion),
-      askerId: usual.integer(READ_INDEX.askerId),
-      askerTerm: usual.integer(READ_INDEX.askerTerm),
-      runId: usual.optional(READ_INDEX.runId),
+      clusterId: scanned.clusterId,
+      supportedVersion: scanned.optional(READ_INDEX.supportedVersion),
+      askerId: scanned.integer(READ_INDEX.askerId),
+      askerTerm: scanned.integer(READ_INDEX.askerTerm),
+      runId: scanned.optional(READ_INDEX.runId),
     };
   },
 };
 
-const INDEX_READ = { index: 1, indexTerm: 24 } as const;
-const INDEX_READ_BITS = bitsOf(INDEX_READ);
+const READ_INDEX_REPLY = { index: 1, indexTerm: 24 } as const;
+const READ_INDEX_REPLY_BITS = bitsOf(READ_INDEX_REPLY);
 
-const readIndexReply: Shortcut<WireReadIndexReply> = {
+const readIndexReply: FastCodec<WireReadIndexReply> = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined) return false;
-    writeInteger(out, INDEX_READ.indexTerm, message.indexTerm);
-    writeInteger(out, INDEX_READ.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, INDEX_READ_BITS)) return null;
+    if (!scanned.scan(cursor, READ_INDEX_REPLY_BITS)) return null;
     return {
-      index: usual.integer(INDEX_READ.index),
+      index: scanned.integer(READ_INDEX_REPLY.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: usual.integer(INDEX_READ.indexTerm),
+      indexTerm: scanned.integer(READ_INDEX_REPLY.indexTerm),
     };
   },
 };
 
 /** The fast codecs, by full message name. tests/net/wire/shortcuts.test.ts fails if one ignores a field of raft.proto. */
-export const SHORTCUTS: Readonly<Record<string, object>> = {
+export const FAST_CODECS: Readonly<Record<string, object>> = {
   ".raft.AppendEntriesArgs": appendEntries,
   ".raft.AppendEntriesReply": appendEntriesReply,
   ".raft.ForwardArgs": forward,

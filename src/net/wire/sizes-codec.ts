@@ -6,14 +6,14 @@ import {
   type Sizes,
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
-import { codecOf } from "./definition.ts";
+import { raftCodecOf } from "./definition.ts";
 import type { ServedRpc } from "./rpc.ts";
 
 /** Limits the length of `containing` and `separator`, because each key is searched for them without yielding. */
 const MAX_SEARCHED_BYTES = 1024;
 
-const ARGS = codecOf("raft.ChildrenArgs");
-const REPLY = codecOf("raft.ChildrenReply");
+const ARGS = raftCodecOf("raft.ChildrenArgs");
+const REPLY = raftCodecOf("raft.ChildrenReply");
 
 export const CHILDREN: ServedRpc<SizesQuery, Sizes> = {
   path: "/raft.Sizes/Children",

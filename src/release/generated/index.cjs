@@ -97,8 +97,8 @@ function invalidArgument(message) {
 }
 
 // src/sdk/arguments.ts
-var LOWEST = Buffer.from([0]);
-function bytesOf(given, what) {
+var ZERO_BYTE = Buffer.from([0]);
+function bytesArgument(given, what) {
   if (given instanceof Uint8Array)
     return Buffer.from(given);
   if (typeof given !== "string")
@@ -108,25 +108,25 @@ function bytesOf(given, what) {
   return Buffer.from(given);
 }
 function keyOf(key) {
-  const bytes = bytesOf(key, "a key");
+  const bytes = bytesArgument(key, "a key");
   if (bytes.length === 0)
     throw invalidArgument("a key must not be empty");
   return bytes;
 }
-function rangeOf(keys) {
+function rangeArgument(keys) {
   if (typeof keys !== "object" || keys === null || keys instanceof Uint8Array)
     return { key: keyOf(keys) };
   if (keys.key === undefined === (keys.prefix === undefined))
     throw invalidArgument("give either key or prefix");
   if (keys.key !== undefined)
     return { key: keyOf(keys.key) };
-  const prefix = bytesOf(keys.prefix, "a prefix");
+  const prefix = bytesArgument(keys.prefix, "a prefix");
   const last = prefix.findLastIndex((byte) => byte < 255);
-  const end = last < 0 ? LOWEST : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
-  return { key: prefix.length === 0 ? LOWEST : prefix, range_end: end };
+  const end = last < 0 ? ZERO_BYTE : Buffer.from([...prefix.subarray(0, last), prefix.readUInt8(last) + 1]);
+  return { key: prefix.length === 0 ? ZERO_BYTE : prefix, range_end: end };
 }
 function keyAfter(key) {
-  return Buffer.concat([key, LOWEST]);
+  return Buffer.concat([key, ZERO_BYTE]);
 }
 function integerOf(given, name, least = 1) {
   if (given === undefined || Number.isSafeInteger(given) && given >= least)
@@ -143,18 +143,18 @@ function leaseIdOf(lease) {
     return id;
   throw invalidArgument("lease must be a Lease, or its id as a bigint");
 }
-function kindOf(given) {
+function builtInTypeOf(given) {
   return Object.prototype.toString.call(given).slice("[object ".length, -1);
 }
-function requireOnly(given, ...names) {
-  if (kindOf(given) !== "Object")
-    throw invalidArgument(`expected an object with ${names.join(", ")}, not ${kindOf(given)}`);
+function requireKnownFields(given, ...names) {
+  if (builtInTypeOf(given) !== "Object")
+    throw invalidArgument(`expected an object with ${names.join(", ")}, not ${builtInTypeOf(given)}`);
   const unknown = Object.keys(given).find((name) => !names.includes(name));
   if (unknown !== undefined)
     throw invalidArgument(`${unknown} is unknown here: use ${names.join(", ")}`);
 }
 function requireOptions(options, ...names) {
-  requireOnly(options, ...names, "timeoutMs", "signal");
+  requireKnownFields(options, ...names, "timeoutMs", "signal");
 }
 
 // src/client-core/budget.ts
@@ -185,13 +185,13 @@ function onAbort(signal, listener) {
   listeners.set(signal, all.add(listener));
   return () => void all.delete(listener);
 }
-function following(...signals) {
+function linkedAbortController(...signals) {
   const controller = new AbortController;
   for (const signal of signals)
     onAbort(controller.signal, onAbort(signal, () => controller.abort(signal?.reason)));
   return controller;
 }
-function within(work, budget) {
+function withinBudget(work, budget) {
   let [timer, forget] = [];
   return new Promise((resolve, reject) => {
     timer = setTimeout(() => resolve(undefined), Math.ceil(leftMs(budget)));
@@ -203,14 +203,14 @@ function within(work, budget) {
   });
 }
 async function sleep(ms, { deadline = Infinity, signal }) {
-  await within(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
+  await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
 }
 
 // src/sdk/endable.ts
-function endable(signal, start, closing) {
+function abortableGenerator(signal, start, closing) {
   if (signal !== undefined && typeof signal?.addEventListener !== "function")
     return start(signal);
-  const stop = following(signal, closing);
+  const stop = linkedAbortController(signal, closing);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = () => {
@@ -388,7 +388,7 @@ var UNSUPPORTED = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]
 
 // src/base/part.ts
 var MAX_INLINE_BYTES = 1000;
-function part(bytes, start, end) {
+function sliceOrCopy(bytes, start, end) {
   if (end - start > MAX_INLINE_BYTES)
     return bytes.subarray(start, end);
   const copy = Buffer.allocUnsafe(end - start);
@@ -399,18 +399,18 @@ function part(bytes, start, end) {
 // src/base/protobuf/message-cursor.ts
 var INTEGER = 0;
 var EIGHT_BYTES = 1;
-var WITH_LENGTH = 2;
+var LENGTH_DELIMITED = 2;
 var GROUP = 3;
 var GROUP_END = 4;
 var FOUR_BYTES = 5;
 var MAX_INTEGER = 2 ** 63 - 1024;
-var WHOLE = new BigInt64Array(1);
-var HALVES = new Int32Array(WHOLE.buffer);
+var INT64_SCRATCH = new BigInt64Array(1);
+var INT64_SCRATCH_HALVES = new Int32Array(INT64_SCRATCH.buffer);
 function integerTag(field) {
   return 8 * field + INTEGER;
 }
 function bytesTag(field) {
-  return 8 * field + WITH_LENGTH;
+  return 8 * field + LENGTH_DELIMITED;
 }
 
 class MessageCursor {
@@ -497,9 +497,9 @@ class MessageCursor {
         high |= shift === 28 ? group >>> 4 : group << shift - 32;
       if (byte >= 128)
         continue;
-      HALVES[0] = low;
-      HALVES[1] = high;
-      return WHOLE[0];
+      INT64_SCRATCH_HALVES[0] = low;
+      INT64_SCRATCH_HALVES[1] = high;
+      return INT64_SCRATCH[0];
     }
     throw malformed("an integer has more than 64 bits");
   }
@@ -513,7 +513,7 @@ class MessageCursor {
   }
   view() {
     const start = this.#skipBytes();
-    return part(this.bytes, start, this.at);
+    return sliceOrCopy(this.bytes, start, this.at);
   }
   advance(byteLength) {
     if (byteLength < 0 || byteLength > this.end - this.at)
@@ -527,7 +527,7 @@ class MessageCursor {
         this.wideInteger();
       else if (type === EIGHT_BYTES)
         this.advance(8);
-      else if (type === WITH_LENGTH)
+      else if (type === LENGTH_DELIMITED)
         this.#skipBytes();
       else if (type === FOUR_BYTES)
         this.advance(4);
@@ -561,13 +561,13 @@ function malformed(why) {
 }
 
 // src/base/protobuf/message-writer.ts
-var FIRST_BYTES = 16 * 1024;
-var KEPT_BYTES = 1024 * 1024;
+var INITIAL_CAPACITY = 16 * 1024;
+var MAX_RETAINED_BYTES = 1024 * 1024;
 
 class MessageWriter {
   #bytes;
   #start;
-  constructor(capacity = FIRST_BYTES) {
+  constructor(capacity = INITIAL_CAPACITY) {
     this.#bytes = Buffer.allocUnsafe(capacity);
     this.#start = this.#bytes.length;
   }
@@ -584,8 +584,8 @@ class MessageWriter {
     this.#start = this.#bytes.length - byteLength;
   }
   clear() {
-    if (this.#bytes.length > KEPT_BYTES)
-      this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
+    if (this.#bytes.length > MAX_RETAINED_BYTES)
+      this.#bytes = Buffer.allocUnsafe(INITIAL_CAPACITY);
     this.#start = this.#bytes.length;
   }
   moveTo(target, end) {
@@ -681,9 +681,9 @@ class MessageWriter {
     this.integer(bytesTag(number));
   }
   bigInteger(value) {
-    WHOLE[0] = value;
-    let low = HALVES[0];
-    let high = HALVES[1];
+    INT64_SCRATCH[0] = value;
+    let low = INT64_SCRATCH_HALVES[0];
+    let high = INT64_SCRATCH_HALVES[1];
     const bits = high === 0 ? 32 - Math.clz32(low | 1) : 64 - Math.clz32(high);
     const groups = (bits + 6) / 7 | 0;
     let at = this.reserve(groups);
@@ -830,19 +830,19 @@ class GrpcError extends Error {
     this.reason = reason;
   }
 }
-var DAMAGED = new GrpcError(STATUS.dataLoss, "this member stops, because a file of it is damaged", [], "damaged");
+var CORRUPT_MEMBER_ERROR = new GrpcError(STATUS.dataLoss, "this member stops, because a file of it is damaged", [], "damaged");
 var NEEDS_HTTP2 = new GrpcError(STATUS.unavailable, "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2");
 
 // src/net/grpc/message.ts
 var PREFIX_BYTES = 5;
 var MAX_COPIED_BYTES = 16 * 1024;
-function prefixOf(byteLength) {
+function lengthPrefixOf(byteLength) {
   const prefix = Buffer.alloc(PREFIX_BYTES);
   prefix.writeUInt32BE(byteLength, 1);
   return prefix;
 }
 function writePrefix(writer) {
-  writer.bytes(prefixOf(writer.byteLength));
+  writer.bytes(lengthPrefixOf(writer.byteLength));
 }
 var MIN_VIEWED_SHARE = 7 / 8;
 
@@ -852,7 +852,7 @@ var MAX_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
 var NONE = [];
 
-class UsualFields {
+class ScannedFields {
   clusterId = "";
   list = [];
   #integers = Array.from({ length: 32 }, () => 0);
@@ -922,7 +922,7 @@ class UsualFields {
     this.#knownIdBytes = Buffer.from(clusterId);
   }
 }
-var usual = new UsualFields;
+var scanned = new ScannedFields;
 var HAS_CLUSTER_ID = 1;
 function bitsOf(numbers) {
   return Object.values(numbers).reduce((bits, number) => bits | 1 << number, 0);
@@ -961,7 +961,7 @@ var appendEntries = {
     writeOptional(out, APPEND.runId, message.runId);
     writeOptional(out, APPEND.toIncarnation, message.toIncarnation);
     writeOptional(out, APPEND.to, message.to);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     writeInteger(out, APPEND.leaderCommit, message.leaderCommit);
     entries(out, ENTRIES);
     writeInteger(out, APPEND.prevLogTerm, message.prevLogTerm);
@@ -971,24 +971,24 @@ var appendEntries = {
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, APPEND_BITS, bytesTag(ENTRIES)))
+    if (!scanned.scan(cursor, APPEND_BITS, bytesTag(ENTRIES)))
       return null;
     return {
-      term: usual.integer(APPEND.term),
-      leaderId: usual.integer(APPEND.leaderId),
-      prevLogIndex: usual.integer(APPEND.prevLogIndex),
-      prevLogTerm: usual.integer(APPEND.prevLogTerm),
-      entries: usual.takeList(),
-      leaderCommit: usual.integer(APPEND.leaderCommit),
-      clusterId: usual.clusterId,
-      to: usual.optional(APPEND.to),
-      toIncarnation: usual.optional(APPEND.toIncarnation),
+      term: scanned.integer(APPEND.term),
+      leaderId: scanned.integer(APPEND.leaderId),
+      prevLogIndex: scanned.integer(APPEND.prevLogIndex),
+      prevLogTerm: scanned.integer(APPEND.prevLogTerm),
+      entries: scanned.takeList(),
+      leaderCommit: scanned.integer(APPEND.leaderCommit),
+      clusterId: scanned.clusterId,
+      to: scanned.optional(APPEND.to),
+      toIncarnation: scanned.optional(APPEND.toIncarnation),
       history: null,
-      runId: usual.optional(APPEND.runId)
+      runId: scanned.optional(APPEND.runId)
     };
   }
 };
-var APPENDED = {
+var APPEND_REPLY = {
   term: 1,
   success: 2,
   conflictIndex: 16,
@@ -1001,39 +1001,39 @@ var APPENDED = {
   isWatched: 27,
   electionTimeoutMs: 28
 };
-var APPENDED_BITS = bitsOf(APPENDED);
+var APPEND_REPLY_BITS = bitsOf(APPEND_REPLY);
 var appendEntriesReply = {
   write(out, message) {
     if (message.history !== undefined)
       return false;
-    writeOptional(out, APPENDED.electionTimeoutMs, message.electionTimeoutMs);
-    writeFlag(out, APPENDED.isWatched, message.isWatched);
-    writeOptional(out, APPENDED.timeOfDayMs, message.timeOfDayMs);
-    writeOptional(out, APPENDED.roomBytes, message.roomBytes);
-    writeFlag(out, APPENDED.isWritingSlowly, message.isWritingSlowly);
-    writeFlag(out, APPENDED.cannotCallLeader, message.cannotCallLeader);
-    writeFlag(out, APPENDED.diskFull, message.diskFull);
-    writeInteger(out, APPENDED.conflictTerm, message.conflictTerm);
-    writeInteger(out, APPENDED.conflictIndex, message.conflictIndex);
-    writeFlag(out, APPENDED.success, message.success);
-    writeInteger(out, APPENDED.term, message.term);
+    writeOptional(out, APPEND_REPLY.electionTimeoutMs, message.electionTimeoutMs);
+    writeFlag(out, APPEND_REPLY.isWatched, message.isWatched);
+    writeOptional(out, APPEND_REPLY.timeOfDayMs, message.timeOfDayMs);
+    writeOptional(out, APPEND_REPLY.roomBytes, message.roomBytes);
+    writeFlag(out, APPEND_REPLY.isWritingSlowly, message.isWritingSlowly);
+    writeFlag(out, APPEND_REPLY.cannotCallLeader, message.cannotCallLeader);
+    writeFlag(out, APPEND_REPLY.diskFull, message.diskFull);
+    writeInteger(out, APPEND_REPLY.conflictTerm, message.conflictTerm);
+    writeInteger(out, APPEND_REPLY.conflictIndex, message.conflictIndex);
+    writeFlag(out, APPEND_REPLY.success, message.success);
+    writeInteger(out, APPEND_REPLY.term, message.term);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, APPENDED_BITS))
+    if (!scanned.scan(cursor, APPEND_REPLY_BITS))
       return null;
     return {
-      term: usual.integer(APPENDED.term),
-      success: usual.flag(APPENDED.success),
-      conflictIndex: usual.integer(APPENDED.conflictIndex),
-      conflictTerm: usual.integer(APPENDED.conflictTerm),
-      diskFull: usual.flag(APPENDED.diskFull),
-      cannotCallLeader: usual.flag(APPENDED.cannotCallLeader),
-      isWritingSlowly: usual.flag(APPENDED.isWritingSlowly),
-      roomBytes: usual.optional(APPENDED.roomBytes),
-      timeOfDayMs: usual.optional(APPENDED.timeOfDayMs),
-      isWatched: usual.flag(APPENDED.isWatched),
-      electionTimeoutMs: usual.optional(APPENDED.electionTimeoutMs),
+      term: scanned.integer(APPEND_REPLY.term),
+      success: scanned.flag(APPEND_REPLY.success),
+      conflictIndex: scanned.integer(APPEND_REPLY.conflictIndex),
+      conflictTerm: scanned.integer(APPEND_REPLY.conflictTerm),
+      diskFull: scanned.flag(APPEND_REPLY.diskFull),
+      cannotCallLeader: scanned.flag(APPEND_REPLY.cannotCallLeader),
+      isWritingSlowly: scanned.flag(APPEND_REPLY.isWritingSlowly),
+      roomBytes: scanned.optional(APPEND_REPLY.roomBytes),
+      timeOfDayMs: scanned.optional(APPEND_REPLY.timeOfDayMs),
+      isWatched: scanned.flag(APPEND_REPLY.isWatched),
+      electionTimeoutMs: scanned.optional(APPEND_REPLY.electionTimeoutMs),
       history: null
     };
   }
@@ -1047,46 +1047,46 @@ var forward = {
     if (typeof commands !== "function")
       return false;
     writeOptional(out, FORWARD.to, message.to);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     writeOptional(out, FORWARD.from, message.from);
     writeInteger(out, FORWARD.checkedIndex, message.checkedIndex);
     commands(out, COMMANDS);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS)))
+    if (!scanned.scan(cursor, FORWARD_BITS, bytesTag(COMMANDS)))
       return null;
     return {
-      commands: usual.takeList().map(({ bytes, at, end }) => part(bytes, at, end)),
-      checkedIndex: usual.integer(FORWARD.checkedIndex),
-      from: usual.optional(FORWARD.from),
-      clusterId: usual.clusterId,
-      to: usual.optional(FORWARD.to)
+      commands: scanned.takeList().map(({ bytes, at, end }) => sliceOrCopy(bytes, at, end)),
+      checkedIndex: scanned.integer(FORWARD.checkedIndex),
+      from: scanned.optional(FORWARD.from),
+      clusterId: scanned.clusterId,
+      to: scanned.optional(FORWARD.to)
     };
   }
 };
-var FORWARDED = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
-var FORWARDED_BITS = bitsOf(FORWARDED);
+var FORWARD_REPLY = { accepted: 1, rightsIndex: 3, committedIndex: 4, committedTerm: 5 };
+var FORWARD_REPLY_BITS = bitsOf(FORWARD_REPLY);
 var leaderReply = {
   write(out, message) {
     const { refusal = "", answer, status, error, reason, withheld } = message;
     if (refusal !== "" || (answer ?? status ?? error ?? reason ?? withheld) !== undefined)
       return false;
-    writeInteger(out, FORWARDED.committedTerm, message.committedTerm);
-    writeInteger(out, FORWARDED.committedIndex, message.committedIndex);
-    writeInteger(out, FORWARDED.rightsIndex, message.rightsIndex);
-    writeInteger(out, FORWARDED.accepted, message.accepted);
+    writeInteger(out, FORWARD_REPLY.committedTerm, message.committedTerm);
+    writeInteger(out, FORWARD_REPLY.committedIndex, message.committedIndex);
+    writeInteger(out, FORWARD_REPLY.rightsIndex, message.rightsIndex);
+    writeInteger(out, FORWARD_REPLY.accepted, message.accepted);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, FORWARDED_BITS))
+    if (!scanned.scan(cursor, FORWARD_REPLY_BITS))
       return null;
     return {
-      accepted: usual.integer(FORWARDED.accepted),
+      accepted: scanned.integer(FORWARD_REPLY.accepted),
       refusal: "",
-      rightsIndex: usual.integer(FORWARDED.rightsIndex),
-      committedIndex: usual.integer(FORWARDED.committedIndex),
-      committedTerm: usual.integer(FORWARDED.committedTerm),
+      rightsIndex: scanned.integer(FORWARD_REPLY.rightsIndex),
+      committedIndex: scanned.integer(FORWARD_REPLY.committedIndex),
+      committedTerm: scanned.integer(FORWARD_REPLY.committedTerm),
       answer: NO_BYTES,
       status: 0,
       error: "",
@@ -1103,44 +1103,44 @@ var readIndex = {
     writeInteger(out, READ_INDEX.askerTerm, message.askerTerm);
     writeInteger(out, READ_INDEX.askerId, message.askerId);
     writeOptional(out, READ_INDEX.supportedVersion, message.supportedVersion);
-    usual.writeId(out, message.clusterId);
+    scanned.writeId(out, message.clusterId);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, READ_INDEX_BITS))
+    if (!scanned.scan(cursor, READ_INDEX_BITS))
       return null;
     return {
-      clusterId: usual.clusterId,
-      supportedVersion: usual.optional(READ_INDEX.supportedVersion),
-      askerId: usual.integer(READ_INDEX.askerId),
-      askerTerm: usual.integer(READ_INDEX.askerTerm),
-      runId: usual.optional(READ_INDEX.runId)
+      clusterId: scanned.clusterId,
+      supportedVersion: scanned.optional(READ_INDEX.supportedVersion),
+      askerId: scanned.integer(READ_INDEX.askerId),
+      askerTerm: scanned.integer(READ_INDEX.askerTerm),
+      runId: scanned.optional(READ_INDEX.runId)
     };
   }
 };
-var INDEX_READ = { index: 1, indexTerm: 24 };
-var INDEX_READ_BITS = bitsOf(INDEX_READ);
+var READ_INDEX_REPLY = { index: 1, indexTerm: 24 };
+var READ_INDEX_REPLY_BITS = bitsOf(READ_INDEX_REPLY);
 var readIndexReply = {
   write(out, message) {
     if ((message.error ?? message.code ?? message.leaderId) !== undefined)
       return false;
-    writeInteger(out, INDEX_READ.indexTerm, message.indexTerm);
-    writeInteger(out, INDEX_READ.index, message.index);
+    writeInteger(out, READ_INDEX_REPLY.indexTerm, message.indexTerm);
+    writeInteger(out, READ_INDEX_REPLY.index, message.index);
     return true;
   },
   read(cursor) {
-    if (!usual.scan(cursor, INDEX_READ_BITS))
+    if (!scanned.scan(cursor, READ_INDEX_REPLY_BITS))
       return null;
     return {
-      index: usual.integer(INDEX_READ.index),
+      index: scanned.integer(READ_INDEX_REPLY.index),
       error: "",
       code: "OK",
       leaderId: undefined,
-      indexTerm: usual.integer(INDEX_READ.indexTerm)
+      indexTerm: scanned.integer(READ_INDEX_REPLY.indexTerm)
     };
   }
 };
-var SHORTCUTS = {
+var FAST_CODECS = {
   ".raft.AppendEntriesArgs": appendEntries,
   ".raft.AppendEntriesReply": appendEntriesReply,
   ".raft.ForwardArgs": forward,
@@ -1156,13 +1156,13 @@ function invalid(message) {
 
 // src/net/wire/message-codec.ts
 var INTEGER2 = 0;
-var WITH_LENGTH2 = 2;
+var WITH_LENGTH = 2;
 var AS_CURSOR = "asCursor";
 var INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"];
 var RAFT_OPTIONS = {
   kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
   maxFields: 1e4,
-  shortcuts: SHORTCUTS
+  shortcuts: FAST_CODECS
 };
 var ABSENT = {
   number: 0,
@@ -1298,7 +1298,7 @@ class MessageCodec {
         if (field.message !== null)
           field.message.#write(value);
     }
-    if ((field.tag & 7) === WITH_LENGTH2)
+    if ((field.tag & 7) === WITH_LENGTH)
       writer2.integer(writer2.byteLength - before);
     writer2.integer(field.tag);
   }
@@ -1354,7 +1354,7 @@ function fieldOf(field, options) {
     absent = undefined;
   return {
     name: field.name,
-    tag: 8 * field.id + (hasLength ? WITH_LENGTH2 : INTEGER2),
+    tag: 8 * field.id + (hasLength ? WITH_LENGTH : INTEGER2),
     kind,
     isRepeated: field.repeated,
     absent,
@@ -1373,7 +1373,7 @@ var ETCD_OPTIONS = {
 };
 var RAFT_OPTIONS2 = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
 var raftSchema = null;
-function rpc(service, name) {
+function typedRpc(service, name) {
   return rpcByName(service, name, ETCD_OPTIONS);
 }
 function rpcByName(service, name, options) {
@@ -1391,28 +1391,30 @@ function rpcByName(service, name, options) {
   };
 }
 var RPCS = {
-  range: rpc("etcdserverpb.KV", "Range"),
-  put: rpc("etcdserverpb.KV", "Put"),
-  txn: rpc("etcdserverpb.KV", "Txn"),
-  watch: rpc("etcdserverpb.Watch", "Watch"),
-  grant: rpc("etcdserverpb.Lease", "LeaseGrant"),
-  revoke: rpc("etcdserverpb.Lease", "LeaseRevoke"),
-  renew: rpc("etcdserverpb.Lease", "LeaseKeepAlive"),
-  members: rpc("etcdserverpb.Cluster", "MemberList"),
-  status: rpc("etcdserverpb.Maintenance", "Status"),
-  authenticate: rpc("etcdserverpb.Auth", "Authenticate"),
-  whoAmI: rpc("raft.FrontEnd", "WhoAmI"),
-  changes: rpc("raft.History", "Changes")
+  range: typedRpc("etcdserverpb.KV", "Range"),
+  put: typedRpc("etcdserverpb.KV", "Put"),
+  txn: typedRpc("etcdserverpb.KV", "Txn"),
+  watch: typedRpc("etcdserverpb.Watch", "Watch"),
+  grant: typedRpc("etcdserverpb.Lease", "LeaseGrant"),
+  revoke: typedRpc("etcdserverpb.Lease", "LeaseRevoke"),
+  renew: typedRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
+  members: typedRpc("etcdserverpb.Cluster", "MemberList"),
+  status: typedRpc("etcdserverpb.Maintenance", "Status"),
+  authenticate: typedRpc("etcdserverpb.Auth", "Authenticate"),
+  whoAmI: typedRpc("raft.FrontEnd", "WhoAmI"),
+  changes: typedRpc("raft.History", "Changes")
 };
-function revisionOf({ header }) {
+function responseRevision({
+  header
+}) {
   return Number(header?.revision ?? 0);
 }
 
 // src/sdk/lease.ts
 var DEFAULT_TTL_SECONDS = 15;
-var RENEWALS = 6;
-var TRUSTED = 2 / 3;
-async function grant(connection, ttl, budget) {
+var RENEWALS_PER_TTL = 6;
+var TRUSTED_TTL_FRACTION = 2 / 3;
+async function requestLease(connection, ttl, budget) {
   try {
     return await connection.write(RPCS.grant, { TTL: integerOf(ttl, "ttl") }, budget);
   } catch (error) {
@@ -1434,17 +1436,17 @@ class HeldLease {
   #disposing = null;
   constructor(connection, { ID, TTL }, sentMs) {
     this.#connection = connection;
-    this.#ended = following(connection.closed);
+    this.#ended = linkedAbortController(connection.closed);
     this.signal = this.#ended.signal;
     [this.id, this.#ttlMs, this.#renewedMs] = [ID, Number(TTL) * 1000, sentMs];
-    this.checkTime();
+    this.checkExpiry();
     this.#keepRenewing();
   }
   static async grant(connection, ttl, budget) {
     for (;; ) {
       const sentMs = performance.now();
-      const granted = await grant(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
-      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * TRUSTED / 2)
+      const granted = await requestLease(connection, ttl ?? DEFAULT_TTL_SECONDS, budget);
+      if (performance.now() - sentMs < Number(granted.TTL) * 1000 * TRUSTED_TTL_FRACTION / 2)
         return new HeldLease(connection, granted, sentMs);
     }
   }
@@ -1463,13 +1465,13 @@ class HeldLease {
   stopRenewing() {
     this.#end("is no longer renewed");
   }
-  checkTime() {
+  checkExpiry() {
     clearTimeout(this.#timer);
-    const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED * this.#ttlMs });
+    const trustedMs = leftMs({ deadline: this.#renewedMs + TRUSTED_TTL_FRACTION * this.#ttlMs });
     if (trustedMs === 0)
       this.#lose("could not be renewed in time");
     else if (!this.signal.aborted)
-      this.#timer = setTimeout(() => this.checkTime(), trustedMs).unref();
+      this.#timer = setTimeout(() => this.checkExpiry(), trustedMs).unref();
   }
   async revoke(options = {}) {
     requireOptions(options);
@@ -1494,8 +1496,8 @@ class HeldLease {
   }
   async #keepRenewing() {
     const { signal } = this;
-    for (let sentMs = this.#renewedMs;!signal.aborted; this.checkTime()) {
-      await sleep(sentMs + this.#ttlMs / RENEWALS - performance.now(), { signal });
+    for (let sentMs = this.#renewedMs;!signal.aborted; this.checkExpiry()) {
+      await sleep(sentMs + this.#ttlMs / RENEWALS_PER_TTL - performance.now(), { signal });
       sentMs = performance.now();
       const budget = { deadline: sentMs + this.#ttlMs, signal };
       try {
@@ -1532,13 +1534,13 @@ function warn(message) {
 var RELEASE_MS = 250;
 var CLOSE_MS = 5000;
 
-class Holdings {
+class ClientResources {
   #connection;
   #closing = new AbortController;
-  #renewed = new Set;
+  #renewedLeases = new Set;
   #expiring = new Set;
-  #locksWithoutWork = new WeakMap;
-  #works = new Set;
+  #manualLocks = new WeakMap;
+  #lockCallbacks = new Set;
   #enclosing = new import_node_async_hooks.AsyncLocalStorage;
   #openWrites = 0;
   #refusesWrites = false;
@@ -1552,7 +1554,7 @@ class Holdings {
     return this.#closing.signal;
   }
   async untilClosing(budget, call) {
-    const stop = following(budget.signal, this.closing);
+    const stop = linkedAbortController(budget.signal, this.closing);
     try {
       return await call({ ...budget, signal: stop.signal });
     } finally {
@@ -1575,23 +1577,23 @@ class Holdings {
   }
   async newLease(ttl, budget, connection = this.#connection) {
     const lease = await this.untilClosing(budget, (step) => HeldLease.grant(connection, ttl, step));
-    for (const work of this.#enclosingWorks())
+    for (const work of this.#enclosingCallbacks())
       work.leases.add(lease);
     for (const old of this.#expiring)
       if (old.remainingMs === 0)
         this.#expiring.delete(old);
-    this.#renewed.add(lease);
+    this.#renewedLeases.add(lease);
     onAbort(lease.signal, () => {
-      this.#renewed.delete(lease);
+      this.#renewedLeases.delete(lease);
       this.#expiring.add(lease);
     });
     onAbort(lease.disposed, () => this.#expiring.delete(lease));
     this.closing.throwIfAborted();
     return lease;
   }
-  keep(lock) {
+  holdLock(lock) {
     this.closing.throwIfAborted();
-    this.#locksWithoutWork.set(lock.lease, lock);
+    this.#manualLocks.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (this.closing.aborted)
         return;
@@ -1601,18 +1603,18 @@ class Holdings {
     });
     return lock;
   }
-  async keepDuring(lock, run) {
+  async holdLockDuring(lock, run) {
     this.closing.throwIfAborted();
     const work = { leases: new WeakSet([lock.lease]), awaited: new AbortController };
-    this.#works.add(work);
+    this.#lockCallbacks.add(work);
     try {
-      const result = await this.#enclosing.run([...this.#enclosingWorks(), work], run, lock);
-      lock.lease.checkTime();
+      const result = await this.#enclosing.run([...this.#enclosingCallbacks(), work], run, lock);
+      lock.lease.checkExpiry();
       lock.lost.throwIfAborted();
       return result;
     } finally {
-      this.#works.delete(work);
-      if (this.#works.size === 0)
+      this.#lockCallbacks.delete(work);
+      if (this.#lockCallbacks.size === 0)
         this.#enclosing.disable();
       work.awaited.abort();
       await lock.release();
@@ -1621,15 +1623,15 @@ class Holdings {
   close(deadline) {
     this.#deadline ??= deadline;
     if (this.#deadline === Infinity)
-      for (const { awaited } of this.#enclosingWorks())
+      for (const { awaited } of this.#enclosingCallbacks())
         sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
-    this.#closed ??= this.#giveUp(deadline);
+    this.#closed ??= this.#releaseAll(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
   }
-  async #giveUp(deadline) {
-    const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
-    const locks = this.#livingLeases().flatMap((lease) => this.#locksWithoutWork.get(lease)?.released ?? []);
+  async #releaseAll(deadline) {
+    const works = Array.from(this.#lockCallbacks, ({ awaited }) => awaited.signal);
+    const locks = this.#livingLeases().flatMap((lease) => this.#manualLocks.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS))
@@ -1638,7 +1640,7 @@ class Holdings {
     if (this.#openWrites > 0)
       await allAborted([this.#writesEnded.signal], deadline);
     await this.#connection.finishWrites({ deadline });
-    const running = [...this.#works];
+    const running = [...this.#lockCallbacks];
     for (const { awaited } of running)
       awaited.abort();
     const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
@@ -1646,26 +1648,26 @@ class Holdings {
     this.#connection.close();
   }
   #livingLeases() {
-    return [...this.#renewed, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
+    return [...this.#renewedLeases, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
   }
-  #enclosingWorks() {
-    return (this.#enclosing.getStore() ?? []).filter((work) => this.#works.has(work));
+  #enclosingCallbacks() {
+    return (this.#enclosing.getStore() ?? []).filter((work) => this.#lockCallbacks.has(work));
   }
 }
 async function allAborted(signals, deadline) {
   const aborts = signals.map((signal) => new Promise((resolve) => onAbort(signal, resolve)));
-  await within(Promise.all(aborts), { deadline });
+  await withinBudget(Promise.all(aborts), { deadline });
 }
 
 // src/sdk/transaction.ts
 var RELATIONS = { "=": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER" };
-var NUMBERS = [
+var NUMERIC_TARGETS = [
   ["version", "VERSION", "version"],
   ["createRevision", "CREATE", "create_revision"],
   ["modRevision", "MOD", "mod_revision"]
 ];
 async function transactionRequest(transaction, codec) {
-  requireOnly(transaction, "compare", "success", "failure");
+  requireKnownFields(transaction, "compare", "success", "failure");
   const requestsOf = (all = []) => Promise.all(all.map((each) => requestOf(each, codec)));
   const comparisons = Promise.all((transaction.compare ?? []).map((each) => comparisonsOf(each, codec)));
   const [compare, success, failure] = await Promise.all([
@@ -1675,7 +1677,7 @@ async function transactionRequest(transaction, codec) {
   ]);
   return { compare: compare.flat(), success, failure };
 }
-async function transact(connection, request, guard, budget) {
+async function sendGuardedTxn(connection, request, guard, budget) {
   const send = (sent) => connection[onlyReads(request) ? "read" : "write"](RPCS.txn, sent, budget);
   if (guard === undefined)
     return send(request);
@@ -1692,13 +1694,13 @@ function onlyReads({ success = [], failure = [] }) {
   return [...success, ...failure].every((each) => "request_range" in each);
 }
 async function comparisonsOf(condition, codec) {
-  requireOnly(condition, "key", "is", "value", ...NUMBERS.map(([name]) => name));
+  requireKnownFields(condition, "key", "is", "value", ...NUMERIC_TARGETS.map(([name]) => name));
   const [key, result] = [keyOf(condition.key), RELATIONS[condition.is ?? "="]];
   if (result === undefined)
     throw invalidArgument(`is must be one of ${Object.keys(RELATIONS).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMBERS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : []);
+  const all = NUMERIC_TARGETS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : []);
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
   if (all.length === 0)
@@ -1707,7 +1709,7 @@ async function comparisonsOf(condition, codec) {
 }
 async function requestOf(operation, codec) {
   if ("put" in operation) {
-    requireOnly(operation, "put", "value", "lease");
+    requireKnownFields(operation, "put", "value", "lease");
     return {
       request_put: {
         key: keyOf(operation.put),
@@ -1722,8 +1724,8 @@ async function requestOf(operation, codec) {
     throw invalidArgument("an operation has one of get, put and delete");
   const keys = operation.delete;
   if (typeof keys === "object" && !(keys instanceof Uint8Array))
-    requireOnly(keys, "key", "prefix");
-  return { request_delete_range: rangeOf(keys) };
+    requireKnownFields(keys, "key", "prefix");
+  return { request_delete_range: rangeArgument(keys) };
 }
 
 // src/base/backoff.ts
@@ -1926,35 +1928,35 @@ function byStatus({ status, reason }, isRaftKv) {
 function isCertificateRefusal(ending) {
   return ending.status === STATUS.unauthenticated && classify(ending).remedy === null;
 }
-function endingOf(error) {
+function errorStatusOf(error) {
   if (error instanceof GrpcError)
     return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
   const { code: status, details: message, metadata } = error;
   const reason = String(metadata.get(REASON_TRAILER)[0] ?? "");
   return { status, reason: reasonOf({ reason, message }), name: errorNameOf(message) };
 }
-function endingIn(error) {
+function findErrorStatus(error) {
   if (!(error instanceof Error) || "code" in error && error.code === "unknownOutcome")
     return null;
   if (error instanceof GrpcError)
-    return endingOf(error);
-  return "metadata" in error ? endingOf(error) : endingIn(error.cause);
+    return errorStatusOf(error);
+  return "metadata" in error ? errorStatusOf(error) : findErrorStatus(error.cause);
 }
-function meaningIn(error) {
-  const ending = endingIn(error);
+function classifyError(error) {
+  const ending = findErrorStatus(error);
   return ending && classify(ending);
 }
-function isNamed(error, ...names) {
-  const name = endingIn(error)?.name;
+function hasErrorName(error, ...names) {
+  const name = findErrorStatus(error)?.name;
   return names.some((each) => each === name);
 }
 function isDenial(error) {
-  return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
+  return classifyError(error)?.code === "permissionDenied" || hasErrorName(error, "userNotFound");
 }
 
 // src/client-core/failure.ts
 function failureOf(cause, { address, isRaftKv }) {
-  const ending = endingOf(cause);
+  const ending = errorStatusOf(cause);
   const { code, effect, remedy } = classify(ending, isRaftKv);
   return {
     error: new KvError(code, `${address}: ${explanationOf(cause.details, ending.reason)}`, { cause }),
@@ -1962,13 +1964,13 @@ function failureOf(cause, { address, isRaftKv }) {
     remedy
   };
 }
-function otherCluster(address) {
+function foreignClusterFailure(address) {
   const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
   return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }
 
 // src/sdk/reading/progress.ts
-var known = new WeakMap;
+var progressSupport = new WeakMap;
 function hasOrderedProgress(version) {
   const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
   return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
@@ -1976,12 +1978,12 @@ function hasOrderedProgress(version) {
 async function reportsProgress(connection, endpoint, options) {
   if (endpoint.isRaftKv)
     return true;
-  if (!known.has(endpoint)) {
+  if (!progressSupport.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(({ version }) => hasOrderedProgress(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
     if (verdict !== undefined && connection.endpoint === endpoint)
-      known.set(endpoint, verdict);
+      progressSupport.set(endpoint, verdict);
   }
-  return known.get(endpoint) === true;
+  return progressSupport.get(endpoint) === true;
 }
 
 // src/sdk/watch.ts
@@ -1991,23 +1993,23 @@ var PROGRESS_MS = 5000;
 var RETRY = { firstMs: 10, maxMs: 1000 };
 var NEEDS_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
 
-class Watch {
+class ResumingWatch {
   #connection;
   #range;
   #options;
   #started;
-  #next;
-  #reached;
+  #nextRevision;
+  #highestRevision;
   #clusterId;
   #queue = [];
   #queuedBytes = 0;
   #stream = null;
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#reached = options.after ?? 0;
-    this.#next = options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
+    this.#highestRevision = options.after ?? 0;
+    this.#nextRevision = options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
     this.#started = this.#findRevision(options.startsLocally);
-    if (this.#next === 0)
+    if (this.#nextRevision === 0)
       connection.startingWatches.add(this.#started);
     this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
   }
@@ -2030,18 +2032,18 @@ class Watch {
           yield kv;
   }
   async* revisions() {
-    const stop = following(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
+    const stop = linkedAbortController(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
       await this.#started;
       for (let failures = 0;!signal.aborted; ) {
-        const [before, { endpoint }] = [this.#next, this.#connection];
+        const [before, { endpoint }] = [this.#nextRevision, this.#connection];
         if (endpoint !== null)
           yield* this.#follow(endpoint, signal);
-        failures = this.#next > before ? 0 : failures + 1;
+        failures = this.#nextRevision > before ? 0 : failures + 1;
         await sleep(backoffMs(RETRY, failures), { signal });
-        while (!await this.#findRevision().then(() => true, falseIfPassing)) {
-          await this.#options.onOutage?.(this.#next);
+        while (!await this.#findRevision().then(() => true, falseIfTransient)) {
+          await this.#options.onOutage?.(this.#nextRevision);
           await sleep(backoffMs(RETRY, failures), { signal });
         }
       }
@@ -2056,10 +2058,10 @@ class Watch {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#options));
     this.#clusterId = response.header?.cluster_id;
-    if (revisionOf(response) < this.#reached)
+    if (responseRevision(response) < this.#highestRevision)
       throw clusterChanged();
-    this.#reached = revisionOf(response);
-    this.#next ||= this.#reached + 1;
+    this.#highestRevision = responseRevision(response);
+    this.#nextRevision ||= this.#highestRevision + 1;
   }
   async* #follow(endpoint, signal) {
     const stream = endpoint.stream(RPCS.watch);
@@ -2081,12 +2083,12 @@ class Watch {
       if (state.end !== undefined)
         return;
       if (response.canceled || response.compact_revision > 0n)
-        return finish(cancellation(response, state.wasAccepted === true));
+        return finish(cancellationError(response, state.wasAccepted === true));
       state.wasAccepted = true;
       if (response.header?.cluster_id !== this.#clusterId)
         return finish(clusterChanged());
       if (!response.created)
-        this.#take(response, unfinished);
+        this.#queueResponse(response, unfinished);
       if (this.#queuedBytes > MAX_QUEUED_BYTES)
         finish();
       state.wake?.();
@@ -2098,8 +2100,8 @@ class Watch {
       finish(remedy === null ? error : null);
     });
     stream.on("end", finish);
-    const isExact = endpoint.isRaftKv || this.#next === this.#options.fromRevision;
-    const start = isExact ? this.#next : this.#next - 1;
+    const isExact = endpoint.isRaftKv || this.#nextRevision === this.#options.fromRevision;
+    const start = isExact ? this.#nextRevision : this.#nextRevision - 1;
     stream.write({
       create_request: {
         ...this.#range,
@@ -2126,12 +2128,12 @@ class Watch {
       finish();
     }
   }
-  #take(response, unfinished) {
+  #queueResponse(response, unfinished) {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
-      return this.#advance(revisionOf(response), []);
+      return this.#advance(responseRevision(response), []);
     for (const { kv, prev_kv } of events) {
-      if (kv === null || kv.mod_revision < this.#next)
+      if (kv === null || kv.mod_revision < this.#nextRevision)
         continue;
       if (kv.mod_revision !== unfinished[0]?.kv.mod_revision)
         this.#enqueue(unfinished.splice(0));
@@ -2147,10 +2149,10 @@ class Watch {
       this.#advance(Number(events[0].kv.mod_revision), events);
   }
   #advance(revision, events) {
-    this.#reached = Math.max(this.#reached, revision);
-    if (revision < this.#next)
+    this.#highestRevision = Math.max(this.#highestRevision, revision);
+    if (revision < this.#nextRevision)
       return;
-    this.#next = revision + 1;
+    this.#nextRevision = revision + 1;
     if (this.#queue.at(-1)?.events.length === 0)
       this.#queue.pop();
     this.#queue.push({ revision, events });
@@ -2159,12 +2161,12 @@ class Watch {
 function heldBytes(kv) {
   return kv ? BYTES_PER_CHANGE + kv.key.length + kv.value.length : 0;
 }
-function falseIfPassing(error) {
+function falseIfTransient(error) {
   if (hasCode(error, "unavailable", "overloaded"))
     return false;
   throw error;
 }
-function cancellation({ compact_revision: compacted, cancel_reason: reason }, wasAccepted) {
+function cancellationError({ compact_revision: compacted, cancel_reason: reason }, wasAccepted) {
   if (compacted > 0n)
     return new KvError("compacted", `changes before revision ${compacted} are gone`, {
       revision: Number(compacted)
@@ -2189,7 +2191,7 @@ async function acquireIfFree(contender, budget) {
   if (kvs.length > 0)
     return;
   try {
-    return await acquireBy(takeFreeTurn, contender, budget);
+    return await acquireBy(joinEmptyQueue, contender, budget);
   } catch (error) {
     if (hasCode(error, "conflict"))
       return;
@@ -2200,20 +2202,20 @@ async function acquireBy(takeTurn, contender, budget) {
   const { connection, name } = contender;
   const queue = queueOf(name);
   for (let isFirst = true;; isFirst = false) {
-    const lease = await contender.newLease(stepOf(connection, budget)).catch((error) => {
+    const lease = await contender.newLease(callBudgetOf(connection, budget)).catch((error) => {
       if (isFirst || leftMs(budget) <= RETRY_MS)
         throw error;
-      return falseIfPassing(error);
+      return falseIfTransient(error);
     });
     if (lease === false)
       continue;
-    const waiting = following(budget.signal, lease.signal);
+    const waiting = linkedAbortController(budget.signal, lease.signal);
     try {
       const [guard, revision] = await takeTurn(contender, queue, lease, {
         ...budget,
         signal: waiting.signal
       });
-      lease.checkTime();
+      lease.checkExpiry();
       waiting.signal.throwIfAborted();
       return hold(connection, lease, guard, revision);
     } catch (error) {
@@ -2230,26 +2232,26 @@ async function acquireBy(takeTurn, contender, budget) {
     }
   }
 }
-async function takeFreeTurn({ connection, name, value }, queue, lease, budget) {
-  const key = keyIn(name, lease);
+async function joinEmptyQueue({ connection, name, value }, queue, lease, budget) {
+  const key = contenderKey(name, lease);
   const isEmpty = { ...queue, target: "CREATE", create_revision: 0 };
   const request = {
     compare: [isEmpty],
-    success: [{ request_put: { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id } }],
+    success: [{ request_put: { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id } }],
     failure: [{ request_range: { key: keyOf(key) } }]
   };
-  const response = await connection.read(RPCS.txn, request, stepOf(connection, budget));
-  const created = response.succeeded ? revisionOf(response) : response.responses[0]?.response_range?.kvs[0]?.create_revision;
+  const response = await connection.read(RPCS.txn, request, callBudgetOf(connection, budget));
+  const created = response.succeeded ? responseRevision(response) : response.responses[0]?.response_range?.kvs[0]?.create_revision;
   if (created === undefined)
     throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
-  return [{ key, fencingToken: Number(created) }, revisionOf(response)];
+  return [{ key, fencingToken: Number(created) }, responseRevision(response)];
 }
 async function waitForTurn({ connection, name, value }, queue, lease, budget) {
-  const key = keyIn(name, lease);
-  const put = { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id };
+  const key = contenderKey(name, lease);
+  const put = { key: keyOf(key), value: bytesArgument(value, "a value"), lease: lease.id };
   const guard = {
     key,
-    fencingToken: revisionOf(await connection.write(RPCS.put, put, stepOf(connection, budget)))
+    fencingToken: responseRevision(await connection.write(RPCS.put, put, callBudgetOf(connection, budget)))
   };
   const before = {
     ...queue,
@@ -2259,11 +2261,11 @@ async function waitForTurn({ connection, name, value }, queue, lease, budget) {
     limit: 1
   };
   for (;; ) {
-    const response = await transact(connection, { success: [{ request_range: before }] }, guard, stepOf(connection, budget));
+    const response = await sendGuardedTxn(connection, { success: [{ request_range: before }] }, guard, callBudgetOf(connection, budget));
     const ahead = response.responses[0]?.response_range?.kvs[0];
     if (ahead === undefined)
-      return [guard, revisionOf(response)];
-    await within(nextChange(connection, { key: ahead.key }, revisionOf(response), budget.signal), budget);
+      return [guard, responseRevision(response)];
+    await withinBudget(nextChange(connection, { key: ahead.key }, responseRevision(response), budget.signal), budget);
     if (leftMs(budget) < 2)
       throw new KvError("conflict", `the lock ${JSON.stringify(name)} did not become free in time`);
   }
@@ -2279,9 +2281,9 @@ function hold(connection, lease, guard, revision) {
   const watchKey = async () => {
     for (let checked = revision;!signal.aborted; ) {
       await nextChange(connection, { key: keyOf(guard.key) }, checked, signal);
-      const response = await transact(connection, {}, guard, connection.budgetOf({ signal })).catch(falseIfPassing);
+      const response = await sendGuardedTxn(connection, {}, guard, connection.budgetOf({ signal })).catch(falseIfTransient);
       if (response !== false)
-        checked = revisionOf(response);
+        checked = responseRevision(response);
     }
   };
   watchKey().catch(lose);
@@ -2290,7 +2292,7 @@ function hold(connection, lease, guard, revision) {
     released.abort();
     return lease[Symbol.asyncDispose]();
   };
-  const stop = following(signal);
+  const stop = linkedAbortController(signal);
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
@@ -2303,54 +2305,54 @@ function hold(connection, lease, guard, revision) {
     [Symbol.asyncDispose]: release
   };
 }
-async function firstIn(connection, name, options) {
+async function readQueueHead(connection, name, options) {
   requireName(name);
   requireOptions(options);
   const request = { ...queueOf(name), sort_target: "CREATE", sort_order: "ASCEND", limit: 1 };
   const response = await connection.read(RPCS.range, request, connection.budgetOf(options));
-  return [response.kvs[0], revisionOf(response)];
+  return [response.kvs[0], responseRevision(response)];
 }
-function leaderOf(first) {
+function electionLeaderOf(first) {
   return first && { value: first.value.toString(), fencingToken: Number(first.create_revision) };
 }
 async function* observe(connection, name, options) {
-  let told = null;
+  let yieldedRevision = null;
   for (;; ) {
     try {
-      const [first, revision] = await firstIn(connection, name, options);
-      if (first?.mod_revision !== told)
-        yield leaderOf(first);
-      told = first?.mod_revision;
+      const [first, revision] = await readQueueHead(connection, name, options);
+      if (first?.mod_revision !== yieldedRevision)
+        yield electionLeaderOf(first);
+      yieldedRevision = first?.mod_revision;
       await nextChange(connection, first === undefined ? queueOf(name) : { key: first.key }, revision, options.signal);
     } catch (error) {
       if (options.signal?.aborted === true || connection.closed.aborted)
         return;
-      if (told === null)
+      if (yieldedRevision === null)
         throw error;
-      falseIfPassing(error);
+      falseIfTransient(error);
     }
   }
 }
 async function nextChange(connection, range, after, signal) {
   try {
-    for await (const _ of new Watch(connection, range, { fromRevision: after + 1, signal }))
+    for await (const _ of new ResumingWatch(connection, range, { fromRevision: after + 1, signal }))
       return;
   } catch (error) {
     if (!hasCode(error, "compacted"))
-      falseIfPassing(error);
+      falseIfTransient(error);
   }
 }
 function requireName(name) {
   if (typeof name !== "string" || name === "")
     throw invalidArgument("the name of a lock or an election must be a string that is not empty");
 }
-function keyIn(name, lease) {
+function contenderKey(name, lease) {
   return `${name}/${lease.id.toString(16)}`;
 }
 function queueOf(name) {
-  return rangeOf({ prefix: `${name}/` });
+  return rangeArgument({ prefix: `${name}/` });
 }
-function stepOf(connection, { deadline, signal }) {
+function callBudgetOf(connection, { deadline, signal }) {
   return { deadline: Math.min(deadline, connection.budgetOf().deadline), signal };
 }
 
@@ -2362,16 +2364,16 @@ class HeldRegistration {
   #ended;
   #leases = new Map;
   #lease;
-  #owner;
+  #keyLeaseId;
   #connection;
   #reclaims = false;
   #warning;
   constructor(registrant, lease) {
     this.#registrant = registrant;
     this.#connection = registrant.connection;
-    this.#ended = following(registrant.connection.closed);
+    this.#ended = linkedAbortController(registrant.connection.closed);
     this.#lease = lease;
-    this.#owner = lease.id;
+    this.#keyLeaseId = lease.id;
     this.#leases.set(lease.id, lease);
     this.#keepRegistered().catch((error) => {
       if (error.code !== "closed")
@@ -2398,8 +2400,8 @@ class HeldRegistration {
     }
   }
   get isRegistered() {
-    this.#lease.checkTime();
-    return this.#owner === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
+    this.#lease.checkExpiry();
+    return this.#keyLeaseId === this.#lease.id && !this.#lease.signal.aborted && !this.signal.aborted;
   }
   get signal() {
     return this.#ended.signal;
@@ -2420,7 +2422,7 @@ class HeldRegistration {
     for (let failures = 0;; ) {
       signal.throwIfAborted();
       const { replaced } = this.#connection;
-      const attempt = following(signal, replaced);
+      const attempt = linkedAbortController(signal, replaced);
       const forget = onAbort(replaced, () => this.#lease.stopRenewing());
       try {
         if (this.#lease.signal.aborted) {
@@ -2451,7 +2453,7 @@ class HeldRegistration {
     this.#warn("starts over, because a restored or different cluster has answered");
     this.#lease.stopRenewing();
     this.#connection = this.#connection.latest;
-    this.#reclaims ||= this.#owner === undefined || this.#leases.has(this.#owner);
+    this.#reclaims ||= this.#keyLeaseId === undefined || this.#leases.has(this.#keyLeaseId);
   }
   #warn(what) {
     if (what === this.#warning || this.signal.aborted)
@@ -2465,9 +2467,9 @@ class HeldRegistration {
     const budget = connection.budgetOf({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
     const [stored] = response.kvs;
-    this.#owner = stored?.lease;
+    this.#keyLeaseId = stored?.lease;
     for (const id of this.#leases.keys())
-      if (id !== lease.id && id !== this.#owner)
+      if (id !== lease.id && id !== this.#keyLeaseId)
         this.#leases.delete(id);
     if (stored === undefined || stored.lease !== lease.id && (this.#reclaims || this.#leases.has(stored.lease))) {
       const isUnchanged = { key, target: "MOD", mod_revision: stored?.mod_revision ?? 0 };
@@ -2476,7 +2478,7 @@ class HeldRegistration {
     } else {
       this.#reclaims = false;
       this.#warning = undefined;
-      await nextChange(connection, { key }, revisionOf(response), lease.signal);
+      await nextChange(connection, { key }, responseRevision(response), lease.signal);
     }
   }
 }
@@ -2485,7 +2487,7 @@ class HeldRegistration {
 var import_node_buffer = require("node:buffer");
 var utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES = {
-  encode: (value) => bytesOf(value, "a value"),
+  encode: (value) => bytesArgument(value, "a value"),
   decode: (bytes) => new Uint8Array(bytes)
 };
 var TEXT = { encode: BYTES.encode, decode: (bytes) => utf8.decode(bytes) };
@@ -2506,7 +2508,7 @@ function jsonCodec(schema) {
     decode: (bytes) => parse(utf8.decode(bytes)),
     async encode(value) {
       try {
-        const json = JSON.stringify(value, refuseLoss);
+        const json = JSON.stringify(value, rejectLossyJson);
         await parse(json);
         return Buffer.from(json);
       } catch (cause) {
@@ -2515,15 +2517,15 @@ function jsonCodec(schema) {
     }
   };
 }
-function refuseLoss(key, value) {
-  if (value === null && kindOf(this[key]) === "Date")
+function rejectLossyJson(key, value) {
+  if (value === null && builtInTypeOf(this[key]) === "Date")
     throw new Error("JSON has no invalid Date");
   if (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value))
     throw new Error(`JSON has no ${typeof value} in an array`);
   if (typeof value === "number" && !Number.isFinite(value))
     throw new Error(`JSON has no ${value}`);
-  if (typeof value === "object" && !["Object", "Array", "Null"].includes(kindOf(value)))
-    throw new Error(`JSON has no ${kindOf(value)}`);
+  if (typeof value === "object" && !["Object", "Array", "Null"].includes(builtInTypeOf(value)))
+    throw new Error(`JSON has no ${builtInTypeOf(value)}`);
   return value;
 }
 function requireExactIntegers(json) {
@@ -2531,17 +2533,17 @@ function requireExactIntegers(json) {
     if (/^\d+$/.test(token) && String(Number(token)) !== token)
       throw new Error(`a number cannot hold the integer ${token}`);
 }
-function nameOf(key) {
+function keyToString(key) {
   if (import_node_buffer.isUtf8(key))
     return key.toString();
   return Array.from(key, (byte) => String.fromCharCode(byte < 128 ? byte : 56320 + byte)).join("");
 }
 function invalidValue(kv, cause) {
-  const key = nameOf(kv.key);
+  const key = keyToString(kv.key);
   const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
   return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
 }
-async function entryOf(kv, codec) {
+async function decodeKeyValue(kv, codec) {
   try {
     return serializable({
       key: kv.key.toString(),
@@ -2556,10 +2558,10 @@ async function entryOf(kv, codec) {
     throw invalidValue(kv, cause);
   }
 }
-async function changeOf(kv, codec) {
+async function decodeKeyChange(kv, codec) {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
-    return serializable({ type: "put", revision, ...await entryOf(kv, codec) });
+    return serializable({ type: "put", revision, ...await decodeKeyValue(kv, codec) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
 function unlessInvalid(decoded, { onInvalid }) {
@@ -2584,11 +2586,11 @@ function watch(connection, options, codec, closing) {
   requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
-  const range = rangeOf(options);
-  return endable(options.signal, (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec), closing);
+  const range = rangeArgument(options);
+  return abortableGenerator(options.signal, (signal) => eventsOf(new ResumingWatch(connection, range, { ...options, signal }), options, codec), closing);
 }
 async function* eventsOf(source, options, codec) {
-  const decode = (event) => options.previous === true ? withPrevious(event, codec) : changeOf(event.kv, codec);
+  const decode = (event) => options.previous === true ? withPrevious(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
     const changes = [];
     let failure;
@@ -2615,18 +2617,18 @@ async function withPrevious({ kv, prev_kv: old }, codec) {
   const revision = Number(kv.mod_revision);
   if (!old && kv.version !== 1n)
     throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
-  const previous = old ? await entryOf(old, codec).catch(() => {
+  const previous = old ? await decodeKeyValue(old, codec).catch(() => {
     return;
   }) : undefined;
-  return Object.assign(await changeOf(kv, codec), { previous });
+  return Object.assign(await decodeKeyChange(kv, codec), { previous });
 }
 function history(connection, options, codec) {
   requireOptions(options, "key", "prefix", "fromRevision", "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
-  return endable(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
+  return abortableGenerator(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
 }
 async function* pastChanges(connection, options, codec) {
-  const { key: start, range_end: rangeEnd } = rangeOf(options);
+  const { key: start, range_end: rangeEnd } = rangeArgument(options);
   const request = {
     key: start,
     rangeEnd,
@@ -2649,7 +2651,7 @@ async function* pastChanges(connection, options, codec) {
         version: BigInt(version),
         lease: BigInt(lease)
       };
-      const change = await unlessInvalid(changeOf(kv, codec), options);
+      const change = await unlessInvalid(decodeKeyChange(kv, codec), options);
       if (change === undefined)
         continue;
       yield Object.assign(change, {
@@ -2683,7 +2685,7 @@ async function readPage(connection, request, options) {
   if (response === null)
     return readPage(connection, { ...request, limit: 1 }, options);
   const { kvs, more } = response;
-  const revision = request.revision || revisionOf(response);
+  const revision = request.revision || responseRevision(response);
   if (!more)
     return { kvs, revision, next: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
@@ -2703,16 +2705,16 @@ var OPEN_END = Buffer.from([0]);
 function listEntries(connection, options, codec) {
   requireOptions(options, ...OPTIONS, "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
-  return listing(connection, firstRequest(options), options, (kv) => unlessInvalid(entryOf(kv, codec), options));
+  return listing(connection, firstRequest(options), options, (kv) => unlessInvalid(decodeKeyValue(kv, codec), options));
 }
-function listKeys(connection, options) {
+function listKeyNames(connection, options) {
   requireOptions(options, ...OPTIONS);
-  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) => nameOf(key));
+  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) => keyToString(key));
 }
 async function count(connection, options) {
   requireOptions(options, "prefix", "revision");
   const request = {
-    ...rangeOf(options),
+    ...rangeArgument(options),
     revision: integerOf(options.revision, "revision"),
     count_only: true
   };
@@ -2721,8 +2723,8 @@ async function count(connection, options) {
 function firstRequest(options) {
   const { start, reverse = false } = options;
   requireType(reverse, "boolean", "reverse");
-  const all = rangeOf(options);
-  const range = start === undefined ? all : rangeFrom(all, bytesOf(start, "start"), reverse);
+  const all = rangeArgument(options);
+  const range = start === undefined ? all : rangeFrom(all, bytesArgument(start, "start"), reverse);
   return {
     ...range ?? { key: all.key, count_only: true },
     limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
@@ -2750,7 +2752,7 @@ function listing(connection, request, options, itemOf) {
       if (signal?.aborted === true)
         throw abortError(signal);
       reading ??= readPage(connection, request, { timeoutMs, signal }).then((page) => first = page).finally(() => reading = undefined);
-      await within(reading, { deadline: Infinity, signal }).catch((error) => {
+      await withinBudget(reading, { deadline: Infinity, signal }).catch((error) => {
         if (!hasCode(error, "aborted"))
           throw error;
       });
@@ -2775,7 +2777,7 @@ function listing(connection, request, options, itemOf) {
   }
   return {
     revision: async () => request.revision || (await firstPage(options.signal)).revision,
-    [Symbol.asyncIterator]: () => endable(options.signal, items)
+    [Symbol.asyncIterator]: () => abortableGenerator(options.signal, items)
   };
 }
 
@@ -2795,7 +2797,7 @@ class Replica {
   }
   async stage(kvs) {
     for (const kv of kvs) {
-      const key = nameOf(kv.key);
+      const key = keyToString(kv.key);
       let value = ABSENT2;
       try {
         if (kv.version > 0n)
@@ -2827,10 +2829,10 @@ class Replica {
 
 // src/sdk/reading/mirror.ts
 var CHECK_MS = 1000;
-var TOUCH_MS = 5000;
+var FRESHNESS_MS = 5000;
 var RETRY3 = { firstMs: 10, maxMs: 1000 };
 var START_OVER_MS = 100;
-var ASKING = { firstMs: 4, maxMs: 250 };
+var PROGRESS_BACKOFF = { firstMs: 4, maxMs: 250 };
 var MAX_FIRST_LISTS = 10;
 var SCAN_PAUSE_FACTOR = 10;
 var NEVER = { monotonicMs: -Infinity, wallMs: -Infinity };
@@ -2848,27 +2850,27 @@ class LiveMirror {
   #waiters = new Set;
   #replica;
   #revision = 0;
-  #reached = 0;
+  #sessionRevision = 0;
   #error;
   #watch = null;
-  #confirmed = NEVER;
+  #confirmedAt = NEVER;
   #expiry;
   #announced = { isInTouch: false, error: undefined };
-  #isAsking = false;
+  #isRequestingProgress = false;
   #nextScanMs = 0;
   constructor(connection, options, codec) {
     this.#connection = connection;
-    this.#range = rangeOf(options);
+    this.#range = rangeArgument(options);
     this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
-    this.#stop = following(connection.closed);
-    this.#session = following(this.#stop.signal);
+    this.#stop = linkedAbortController(connection.closed);
+    this.#session = linkedAbortController(this.#stop.signal);
     this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stop.signal, () => {
       clearTimeout(this.#expiry);
-      this.#announce();
+      this.#notifyListeners();
       this.#listeners.clear();
     });
   }
@@ -2898,7 +2900,7 @@ class LiveMirror {
     return this.#error;
   }
   get isInTouch() {
-    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmedAt) < FRESHNESS_MS;
   }
   get size() {
     return this.#replica.entries.size;
@@ -2949,7 +2951,7 @@ class LiveMirror {
   [Symbol.asyncDispose]() {
     return this.close();
   }
-  get #calls() {
+  get #callOptions() {
     return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
   }
   #isStopped() {
@@ -2977,30 +2979,30 @@ class LiveMirror {
       const session = this.#session;
       const fail = (error) => this.#fail(error, session);
       const forget = onAbort(this.#connection.replaced, () => session.abort());
-      await Promise.all([this.#follow(source).catch(fail), this.#check().catch(fail)]);
+      await Promise.all([this.#follow(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
       if (!this.#isStopped())
         await this.#startOver();
     }
   }
   async #startOver() {
-    if (this.#reached > 0)
+    if (this.#sessionRevision > 0)
       warn(`${this.#name} starts over, because a restored or different cluster has answered`);
-    this.#session = following(this.#stop.signal);
+    this.#session = linkedAbortController(this.#stop.signal);
     this.#watch = null;
-    this.#reached = 0;
-    this.#confirmed = NEVER;
-    this.#announce();
-    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#calls);
+    this.#sessionRevision = 0;
+    this.#confirmedAt = NEVER;
+    this.#notifyListeners();
+    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latest;
   }
   async #load() {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#reached;
+    const least = this.#sessionRevision;
     let request = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
     while (request !== null) {
-      const page = await readPage(this.#connection, request, this.#calls);
+      const page = await readPage(this.#connection, request, this.#callOptions);
       if (page.revision < least)
         throw clusterChanged();
       await source.replica.stage(page.kvs);
@@ -3017,7 +3019,10 @@ class LiveMirror {
     for (let failures = 0;!this.#session.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
-        this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
+        this.#watch = new ResumingWatch(this.#connection, this.#range, {
+          ...this.#callOptions,
+          after: source.revision
+        });
         for await (const { revision, events } of this.#watch.revisions()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
@@ -3028,56 +3033,56 @@ class LiveMirror {
         if (hasCode(error, "compacted"))
           source = null;
         else
-          falseIfPassing(error);
+          falseIfTransient(error);
       }
       this.#watch = null;
-      await sleep(backoffMs(RETRY3, failures + 1) * (0.5 + Math.random()), this.#calls);
+      await sleep(backoffMs(RETRY3, failures + 1) * (0.5 + Math.random()), this.#callOptions);
     }
   }
   #publish({ replica, revision }) {
-    if (this.#session.signal.aborted || revision < this.#reached)
+    if (this.#session.signal.aborted || revision < this.#sessionRevision)
       return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
     if (this.#error !== undefined)
-      return this.#announce();
+      return this.#notifyListeners();
     const hasChanges = replica.publish() || replica !== this.#replica;
     this.#replica = replica;
-    this.#reached = revision;
+    this.#sessionRevision = revision;
     this.#revision = revision;
-    this.#announce(hasChanges);
+    this.#notifyListeners(hasChanges);
   }
-  async #check() {
+  async #pollFreshness() {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmed;!this.#session.signal.aborted; ) {
-      await sleep(CHECK_MS - ageMs(began), this.#calls);
+    for (let began = this.#confirmedAt;!this.#session.signal.aborted; ) {
+      await sleep(CHECK_MS - ageMs(began), this.#callOptions);
       began = now();
-      const least = this.#reached;
-      const budget = this.#connection.budgetOf(this.#calls);
-      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
+      const least = this.#sessionRevision;
+      const budget = this.#connection.budgetOf(this.#callOptions);
+      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false)
         continue;
-      if (revisionOf(response) < least)
+      if (responseRevision(response) < least)
         throw clusterChanged();
-      await this.#reach(revisionOf(response), { deadline: Infinity });
+      await this.#reach(responseRevision(response), { deadline: Infinity });
       this.#confirm(began);
     }
   }
   #confirm(moment) {
-    if (moment.monotonicMs > this.#confirmed.monotonicMs)
-      this.#confirmed = moment;
-    this.#trackTouch();
+    if (moment.monotonicMs > this.#confirmedAt.monotonicMs)
+      this.#confirmedAt = moment;
+    this.#scheduleStaleness();
   }
-  #trackTouch() {
+  #scheduleStaleness() {
     clearTimeout(this.#expiry);
-    const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
+    const remainingMs = FRESHNESS_MS - ageMs(this.#confirmedAt);
     if (remainingMs > 0 && !this.#session.signal.aborted)
-      this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
-    this.#announce();
+      this.#expiry = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+    this.#notifyListeners();
   }
   async #reach(revision, budget) {
     const session = this.#session;
     let movedMs = performance.now();
-    for (let waits = 1;this.#reached < revision || session !== this.#session; waits++) {
+    for (let waits = 1;this.#sessionRevision < revision || session !== this.#session; waits++) {
       if (budget.signal?.aborted === true)
         throw abortError(budget.signal);
       if (this.#isStopped())
@@ -3086,54 +3091,54 @@ class LiveMirror {
         throw new KvError("clusterChanged", `the cluster was restored or replaced before the mirror had revision ${revision}`);
       if (leftMs(budget) === 0)
         throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
-      const before = this.#reached;
+      const before = this.#sessionRevision;
       if (waits > 1)
         this.#askForProgress(performance.now() - movedMs > CHECK_MS);
-      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
+      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
       await this.#wait(revision, { ...budget, deadline });
-      if (this.#reached > before)
+      if (this.#sessionRevision > before)
         movedMs = performance.now();
     }
   }
   async #wait(revision, budget) {
     let wake;
     const waiter = () => {
-      if (this.#reached >= revision || this.#session.signal.aborted)
+      if (this.#sessionRevision >= revision || this.#session.signal.aborted)
         wake?.();
     };
     this.#waiters.add(waiter);
-    await within(new Promise((resolve) => wake = resolve), budget);
+    await withinBudget(new Promise((resolve) => wake = resolve), budget);
     this.#waiters.delete(waiter);
   }
   async #askForProgress(isOverdue) {
-    if (this.#isAsking || this.#watch === null || this.#error !== undefined)
+    if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined)
       return;
     const session = this.#session;
-    this.#isAsking = true;
+    this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
       if (needsScan && performance.now() >= this.#nextScanMs)
-        await this.#scan().catch(falseIfPassing);
-      await sleep(ASKING.firstMs, this.#calls);
+        await this.#scan().catch(falseIfTransient);
+      await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error, session);
     }
-    this.#isAsking = false;
+    this.#isRequestingProgress = false;
   }
   async #scan() {
-    const before = this.#reached;
+    const before = this.#sessionRevision;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#callOptions));
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
-    this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
+    this.#nextScanMs = performance.now() + Math.min(FRESHNESS_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#reached !== before || this.#error !== undefined || this.#watch === null)
+    if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
       return;
-    this.#reached = Math.max(before, revisionOf(response));
-    this.#revision = this.#reached;
-    this.#announce();
+    this.#sessionRevision = Math.max(before, responseRevision(response));
+    this.#revision = this.#sessionRevision;
+    this.#notifyListeners();
   }
   #fail(error, session) {
     if (hasCode(error, "clusterChanged"))
@@ -3149,7 +3154,7 @@ class LiveMirror {
       warn(`${this.#name} stays at revision ${this.#revision}: ${error.message}`);
     this.#error = error;
   }
-  #announce(hasChanges = false) {
+  #notifyListeners(hasChanges = false) {
     for (const waiter of this.#waiters)
       waiter();
     const { isInTouch, error } = this;
@@ -3176,12 +3181,12 @@ async function callSafely(callback) {
 }
 
 // src/sdk/update.ts
-var CONFLICTS = { firstMs: 2, maxMs: 50 };
+var CONFLICT_BACKOFF = { firstMs: 2, maxMs: 50 };
 var MAX_COMPARED_BYTES = 256 * 1024;
 var MAX_COMPARED_KEYS = 63;
-function newUpdate(connection, codec, turns) {
-  const view = turns.addView();
-  const inTurn = (given, change, options) => {
+function newUpdate(connection, codec, queues) {
+  const view = queues.addView();
+  const queueUpdate = (given, change, options) => {
     requireOptions(options, "guard");
     const keys = Array.from(given, keyOf);
     const budget = connection.budgetOf(options);
@@ -3190,15 +3195,15 @@ function newUpdate(connection, codec, turns) {
       throw invalidArgument("an update needs at least one key");
     if (new Set(names).size < names.length)
       throw invalidArgument("the keys of an update must differ");
-    return turns.take(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
+    return queues.runQueued(view, names, budget, (call) => update({ connection, codec, keys, guard: options.guard, budget }, (old) => call(() => change(old))));
   };
   return async (keys, change, options = {}) => {
     if (typeof change !== "function")
       throw invalidArgument("an update needs a function");
     if (Array.isArray(keys))
-      return inTurn(keys, change, options);
+      return queueUpdate(keys, change, options);
     const changeOne = change;
-    const { revision, values } = await inTurn([keys], async ([old]) => [await changeOne(old)], options);
+    const { revision, values } = await queueUpdate([keys], async ([old]) => [await changeOne(old)], options);
     return { revision, value: values[0] };
   };
 }
@@ -3206,8 +3211,8 @@ async function update({ connection, codec, keys, guard, budget }, change) {
   for (let conflicts = 1;; conflicts++) {
     const startMs = performance.now();
     const old = await readAll(connection, keys, budget);
-    const { values, encoded } = await inTime(connection, budget, async () => {
-      const entries = await Promise.all(old.map((kv) => kv && entryOf(kv, codec)));
+    const { values, encoded } = await runWithinBudget(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && decodeKeyValue(kv, codec)));
       const changed = await change(entries.map((entry) => entry?.value));
       if (!Array.isArray(changed) || changed.length !== keys.length)
         throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
@@ -3216,10 +3221,10 @@ async function update({ connection, codec, keys, guard, budget }, change) {
         encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each)))
       };
     });
-    const response = await transact(connection, replacement(keys, old, encoded), guard, budget);
+    const response = await sendGuardedTxn(connection, compareAndSwapTxn(keys, old, encoded), guard, budget);
     if (response.succeeded)
-      return { revision: revisionOf(response), values };
-    await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
+      return { revision: responseRevision(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICT_BACKOFF, conflicts), budget);
     if (leftMs(budget) < 2 * (performance.now() - startMs)) {
       const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
       throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
@@ -3230,10 +3235,10 @@ async function readAll(connection, keys, budget) {
   if (keys.length === 1)
     return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
   const success = keys.map((key) => ({ request_range: { key } }));
-  const { responses } = await transact(connection, { success }, undefined, budget);
+  const { responses } = await sendGuardedTxn(connection, { success }, undefined, budget);
   return responses.map((each) => each.response_range?.kvs[0]);
 }
-function replacement(keys, old, values) {
+function compareAndSwapTxn(keys, old, values) {
   const compare = keys.map((key, at) => ({
     key,
     target: "MOD",
@@ -3250,10 +3255,10 @@ function replacement(keys, old, values) {
   }));
   return { compare, success };
 }
-async function inTime(connection, budget, work) {
-  const stop = following(budget.signal, connection.closed);
+async function runWithinBudget(connection, budget, work) {
+  const stop = linkedAbortController(budget.signal, connection.closed);
   try {
-    const result = await within(work(), { ...budget, signal: stop.signal });
+    const result = await withinBudget(work(), { ...budget, signal: stop.signal });
     if (result !== undefined)
       return result;
     if (stop.signal.aborted)
@@ -3265,13 +3270,13 @@ async function inTime(connection, budget, work) {
 }
 
 // src/sdk/store.ts
-function newStore(connection, codec, holdings, turns) {
+function newStore(connection, codec, resources, updateQueues) {
   const store = {
     async get(key, options = {}) {
       requireOptions(options, "revision");
       const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
       const [kv] = (await connection.read(RPCS.range, request, connection.budgetOf(options))).kvs;
-      return kv && entryOf(kv, codec);
+      return kv && decodeKeyValue(kv, codec);
     },
     async put(key, value, options = {}) {
       requireOptions(options, "ttl", "lease", "guard");
@@ -3281,29 +3286,29 @@ function newStore(connection, codec, holdings, turns) {
       const budget = connection.budgetOf(options);
       const put = { key: keyOf(key), lease: leaseIdOf(lease), value: await codec.encode(value) };
       if (ttl !== undefined)
-        put.lease = (await grant(connection, ttl, budget)).ID;
-      const written = guard === undefined ? connection.write(RPCS.put, put, budget) : transact(connection, { success: [{ request_put: put }] }, guard, budget);
-      return { revision: revisionOf(await written) };
+        put.lease = (await requestLease(connection, ttl, budget)).ID;
+      const written = guard === undefined ? connection.write(RPCS.put, put, budget) : sendGuardedTxn(connection, { success: [{ request_put: put }] }, guard, budget);
+      return { revision: responseRevision(await written) };
     },
     async delete(keys, options = {}) {
       requireOptions(options, "guard");
       const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await transact(connection, request, options.guard, connection.budgetOf(options));
+      const response = await sendGuardedTxn(connection, request, options.guard, connection.budgetOf(options));
       return {
-        revision: revisionOf(response),
+        revision: responseRevision(response),
         deleted: Number(response.responses[0]?.response_delete_range?.deleted)
       };
     },
-    update: newUpdate(connection, codec, turns),
+    update: newUpdate(connection, codec, updateQueues),
     async transaction(transaction, options = {}) {
       requireOptions(options, "guard");
       const budget = connection.budgetOf(options);
-      const response = await transact(connection, await transactionRequest(transaction, codec), options.guard, budget);
+      const response = await sendGuardedTxn(connection, await transactionRequest(transaction, codec), options.guard, budget);
       const kvs = response.responses.map((each) => each.response_range?.kvs[0]);
-      const entries = await Promise.all(kvs.map((kv) => kv && entryOf(kv, codec))).catch((error) => error);
+      const entries = await Promise.all(kvs.map((kv) => kv && decodeKeyValue(kv, codec))).catch((error) => error);
       return {
         succeeded: response.succeeded,
-        revision: revisionOf(response),
+        revision: responseRevision(response),
         get results() {
           if (entries instanceof KvError)
             throw entries;
@@ -3312,34 +3317,34 @@ function newStore(connection, codec, holdings, turns) {
       };
     },
     list: (options) => listEntries(connection, options, codec),
-    keys: (options) => listKeys(connection, options),
+    keys: (options) => listKeyNames(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, holdings.closing),
+    watch: (options) => watch(connection, options, codec, resources.closing),
     history: (options) => history(connection, options, codec)
   };
   return {
     ...store,
-    put: holdings.awaitedAtClose(store.put),
-    delete: holdings.awaitedAtClose(store.delete),
-    update: holdings.awaitedAtClose(store.update),
-    transaction: holdings.awaitedAtClose(store.transaction)
+    put: resources.awaitedAtClose(store.put),
+    delete: resources.awaitedAtClose(store.delete),
+    update: resources.awaitedAtClose(store.update),
+    transaction: resources.awaitedAtClose(store.transaction)
   };
 }
 
 // src/sdk/turns.ts
 var import_node_async_hooks2 = require("node:async_hooks");
-var MAX_FUNCTION_MS = 2500;
+var MAX_CALLBACK_MS = 2500;
 
-class Turns {
-  #ends = new Map;
+class UpdateQueues {
+  #queueTails = new Map;
   #open = new Set;
   #enclosing = new import_node_async_hooks2.AsyncLocalStorage;
   #views = 0;
   addView() {
     return ++this.#views;
   }
-  async take(view, keys, budget, update) {
+  async runQueued(view, keys, budget, update) {
     const outer = this.#enclosing.getStore();
     const turn = { depth: outer !== undefined && this.#open.has(outer) ? outer.depth + 1 : 0 };
     const inClient = this.#enqueue(keys.map((key) => `all/${turn.depth}/${key}`));
@@ -3347,9 +3352,9 @@ class Turns {
     let overdue;
     this.#open.add(turn);
     try {
-      await within(Promise.all([inClient.earlier, inView.earlier]), budget);
+      await withinBudget(Promise.all([inClient.earlier, inView.earlier]), budget);
       return await update(async (change) => {
-        overdue = setTimeout(inClient.leave, MAX_FUNCTION_MS).unref();
+        overdue = setTimeout(inClient.leave, MAX_CALLBACK_MS).unref();
         const result = await this.#enclosing.run(turn, change);
         clearTimeout(overdue);
         return result;
@@ -3364,12 +3369,12 @@ class Turns {
     }
   }
   #enqueue(queues) {
-    const earlier = Promise.all(queues.map((queue) => this.#ends.get(queue)));
+    const earlier = Promise.all(queues.map((queue) => this.#queueTails.get(queue)));
     let resolveLeft;
     const left = new Promise((resolve) => resolveLeft = resolve);
     for (const queue of queues) {
-      const end = Promise.all([this.#ends.get(queue), left]).then(() => this.#ends.get(queue) === end && this.#ends.delete(queue));
-      this.#ends.set(queue, end);
+      const end = Promise.all([this.#queueTails.get(queue), left]).then(() => this.#queueTails.get(queue) === end && this.#queueTails.delete(queue));
+      this.#queueTails.set(queue, end);
     }
     return { earlier, leave: () => resolveLeft?.() };
   }
@@ -3377,12 +3382,12 @@ class Turns {
 
 // src/sdk/client.ts
 function newClient(connection) {
-  const holdings = new Holdings(connection);
-  const { closing } = holdings;
-  const turns = new Turns;
+  const resources = new ClientResources(connection);
+  const { closing } = resources;
+  const updateQueues = new UpdateQueues;
   const contenderOf = (name, value, { ttl }) => {
     requireName(name);
-    return { connection, name, value, newLease: (budget) => holdings.newLease(ttl, budget) };
+    return { connection, name, value, newLease: (budget) => resources.newLease(ttl, budget) };
   };
   const forwardAborts = (lock, { signal }) => {
     const forgetCaller = onAbort(signal, () => {
@@ -3398,21 +3403,21 @@ function newClient(connection) {
   };
   const waitForLock = async (name, value, options) => {
     const contender = contenderOf(name, value, options);
-    const lock = await holdings.untilClosing(budgetOf(options, Infinity), (budget) => acquire(contender, budget));
+    const lock = await resources.untilClosing(budgetOf(options, Infinity), (budget) => acquire(contender, budget));
     return forwardAborts(lock, options);
   };
   const campaign = async (name, value, options = {}) => {
     requireOptions(options, "ttl");
-    return holdings.keep(await waitForLock(name, value, options));
+    return resources.holdLock(await waitForLock(name, value, options));
   };
-  const close = async (options) => holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
+  const close = async (options) => resources.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
   return {
-    ...newStore(connection, TEXT, holdings, turns),
-    bytes: newStore(connection, BYTES, holdings, turns),
-    json: (schema) => newStore(connection, jsonCodec(schema), holdings, turns),
+    ...newStore(connection, TEXT, resources, updateQueues),
+    bytes: newStore(connection, BYTES, resources, updateQueues),
+    json: (schema) => newStore(connection, jsonCodec(schema), resources, updateQueues),
     async lease(options = {}) {
       requireOptions(options, "ttl");
-      const lease = await holdings.newLease(options.ttl, connection.budgetOf(options));
+      const lease = await resources.newLease(options.ttl, connection.budgetOf(options));
       onAbort(lease.lost, () => warn(lease.lost.reason.message));
       return lease;
     },
@@ -3422,24 +3427,24 @@ function newClient(connection) {
       return HeldRegistration.register({
         connection,
         key: keyOf(key),
-        value: bytesOf(value, "a value"),
-        newLease: (budget, current) => holdings.newLease(ttl, budget, current)
+        value: bytesArgument(value, "a value"),
+        newLease: (budget, current) => resources.newLease(ttl, budget, current)
       }, connection.budgetOf(options));
     },
     lock: (name, options) => campaign(name, "", options),
     async tryLock(name, options = {}) {
       requireOptions(options, "ttl", "value");
       const contender = contenderOf(name, options.value ?? "", options);
-      const lock = await holdings.untilClosing(connection.budgetOf(options), (budget) => acquireIfFree(contender, budget));
-      return lock && holdings.keep(forwardAborts(lock, options));
+      const lock = await resources.untilClosing(connection.budgetOf(options), (budget) => acquireIfFree(contender, budget));
+      return lock && resources.holdLock(forwardAborts(lock, options));
     },
     async withLock(name, work, options = {}) {
       requireOptions(options, "ttl", "value");
-      return holdings.keepDuring(await waitForLock(name, options.value ?? "", options), work);
+      return resources.holdLockDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
-    leader: async (name, options = {}) => leaderOf((await firstIn(connection, name, options))[0]),
-    observe: (name, options = {}) => endable(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
+    leader: async (name, options = {}) => electionLeaderOf((await readQueueHead(connection, name, options))[0]),
+    observe: (name, options = {}) => abortableGenerator(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
     close,
     [Symbol.asyncDispose]: close
   };
@@ -3463,7 +3468,7 @@ async function makeCall(route) {
       logins += 1;
       const renewal = login?.renew(error, token, route.authenticate);
       const isRenewed = renewal !== undefined && await (route.within?.(renewal) ?? renewal) !== false;
-      if (!isRenewed && !isNamed(error, "oldToken"))
+      if (!isRenewed && !hasErrorName(error, "oldToken"))
         throw error;
     } else if (remedy === null || remedy === "login" || route.retry === undefined)
       throw error;
@@ -3505,11 +3510,11 @@ class Login {
   async renew(refusal, sentToken, authenticate) {
     if (this.#token !== null && this.#token !== sentToken)
       return true;
-    if (meaningIn(refusal)?.remedy === "login") {
+    if (classifyError(refusal)?.remedy === "login") {
       this.#token = null;
       return this.logIn(authenticate);
     }
-    if (this.#token !== null && isNamed(refusal, "denied"))
+    if (this.#token !== null && hasErrorName(refusal, "denied"))
       return false;
     return this.#logInAfterDenial(authenticate);
   }
@@ -3525,7 +3530,7 @@ class Login {
       this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS };
       return hasAccount;
     } catch (refusal) {
-      if (isFinal(refusal))
+      if (isPermanentError(refusal))
         this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
       throw refusal;
     }
@@ -3538,7 +3543,7 @@ class Login {
         this.#isAuthOff = this.#token === null;
         return true;
       } catch (error) {
-        if (at === accounts.length - 1 || !isFinal(error))
+        if (at === accounts.length - 1 || !isPermanentError(error))
           throw error;
       }
     }
@@ -3546,12 +3551,12 @@ class Login {
   }
 }
 function nullIfAuthOff(error) {
-  if (meaningIn(error)?.code === "failedPrecondition")
+  if (classifyError(error)?.code === "failedPrecondition")
     return null;
   throw error;
 }
-function isFinal(error) {
-  return meaningIn(error)?.remedy === null;
+function isPermanentError(error) {
+  return classifyError(error)?.remedy === null;
 }
 
 // src/net/wire/client-call.ts
@@ -3561,7 +3566,7 @@ function formatClientCall({ secret, user, call, pending, sinceRevision }) {
 }
 
 // src/client-core/unary.ts
-function callUnary(channel, { path, responseDeserialize }, {
+function startUnaryCall(channel, { path, responseDeserialize }, {
   message,
   metadata,
   timeoutMs
@@ -3608,7 +3613,7 @@ var CONTROL_BYTES_PER_CALL = 32;
 var BYTES_PER_TIMEOUT = 32 * 1024;
 var MAX_TIMEOUTS = 5;
 
-class Silence {
+class SilenceDetector {
   #timeoutMs;
   #silentMs = 0;
   #uploadBytes = 0;
@@ -3635,7 +3640,7 @@ class Silence {
     this.#uploadBytes -= largeBytes;
     this.#endedBytes += largeBytes;
   }
-  answered() {
+  recordAnswer() {
     this.#hasAnswerSinceCheck = true;
     this.#endedBytes = 0;
     this.#downloadBytes = 0;
@@ -3695,17 +3700,17 @@ class Endpoint {
   address;
   isRaftKv = false;
   retryScope;
-  continues;
+  sourceClusterId;
   user = "";
   #dialing;
   #channel;
   #silence;
   #probeMs;
   #calls = new Set;
-  #checks;
-  #heardMs = 0;
-  #asking = null;
-  #askAgain;
+  #livenessTimer;
+  #lastAnswerMs = 0;
+  #scopeRequest = null;
+  #scopeExpiry;
   #isProbing = false;
   #isAbandoned = false;
   constructor(dialing, address, probeMs, round = 0) {
@@ -3713,7 +3718,7 @@ class Endpoint {
     this.#dialing = dialing;
     this.#probeMs = probeMs;
     this.#channel = dialing.dial(address, round);
-    this.#silence = new Silence(probeMs);
+    this.#silence = new SilenceDetector(probeMs);
   }
   async connect(budget) {
     const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
@@ -3721,7 +3726,7 @@ class Endpoint {
     for (;; ) {
       const state = channel.getConnectivityState(true);
       if (state === READY)
-        this.#channel.pin();
+        this.#channel.forbidReconnect();
       if (state !== IDLE && state !== CONNECTING)
         return state === READY ? "connected" : "failed";
       if (leftMs(budget) === 0)
@@ -3732,7 +3737,7 @@ class Endpoint {
   async open(signal) {
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
-      this.continues = attempt.response.continues;
+      this.sourceClusterId = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,
@@ -3742,9 +3747,9 @@ class Endpoint {
       this.abandon();
       throw this.#tlsFailure(attempt.error) ?? failureOf(attempt.error, this).error;
     }
-    this.#channel.pin();
+    this.#channel.forbidReconnect();
     if (!this.#isAbandoned)
-      this.#checks = setInterval(() => this.#check(), CHECK_MS2).unref();
+      this.#livenessTimer = setInterval(() => this.#checkLiveness(), CHECK_MS2).unref();
   }
   askForScope() {
     const ask = async () => {
@@ -3756,9 +3761,9 @@ class Endpoint {
       if ("response" in attempt)
         this.retryScope = attempt.response.retryScope;
       if (!this.#isAbandoned)
-        this.#askAgain = setTimeout(() => this.#asking = null, IDLE_MS).unref();
+        this.#scopeExpiry = setTimeout(() => this.#scopeRequest = null, IDLE_MS).unref();
     };
-    return this.#asking ??= this.isRaftKv ? ask() : Promise.resolve();
+    return this.#scopeRequest ??= this.isRaftKv ? ask() : Promise.resolve();
   }
   get tlsError() {
     return this.#channel.tlsError;
@@ -3772,13 +3777,13 @@ class Endpoint {
       const message = rpc.requestSerialize(request);
       const requestBytes = message.length;
       const sent = { message, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
-      const cancel = callUnary(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
+      const cancel = startUnaryCall(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget)
           each();
         this.#silence.callEnded(requestBytes);
         if ("response" in attempt)
-          this.#answered();
-        this.#ended(open);
+          this.#recordAnswer();
+        this.#removeCall(open);
         resolve(attempt);
       });
       this.#silence.callStarted(requestBytes);
@@ -3795,37 +3800,37 @@ class Endpoint {
     const stream = this.#channel.client.makeBidiStreamRequest(path, requestSerialize, responseDeserialize, this.#metadata({}));
     const open = { sentMs: Infinity, cancel: () => stream.cancel() };
     this.#calls.add(open);
-    stream.on("data", () => this.#answered());
+    stream.on("data", () => this.#recordAnswer());
     stream.once("status", () => {
-      this.#ended(open);
+      this.#removeCall(open);
       setImmediate(open.cancel);
     });
     return stream;
   }
   abandon() {
     this.#isAbandoned = true;
-    clearInterval(this.#checks);
-    clearTimeout(this.#askAgain);
+    clearInterval(this.#livenessTimer);
+    clearTimeout(this.#scopeExpiry);
     for (const { cancel } of this.#calls)
       cancel?.();
     if (this.#calls.size === 0)
       this.#channel.close();
   }
-  #ended(call) {
+  #removeCall(call) {
     this.#calls.delete(call);
     if (this.#isAbandoned && this.#calls.size === 0)
       this.#channel.close();
   }
-  #answered() {
-    this.#heardMs = performance.now();
-    this.#silence.answered();
+  #recordAnswer() {
+    this.#lastAnswerMs = performance.now();
+    this.#silence.recordAnswer();
   }
-  #check() {
+  #checkLiveness() {
     this.#silence.check(this.#channel.receivedBytes);
     if (this.#isProbing && this.#silence.isTooLong)
       return this.abandon();
     const nowMs = performance.now();
-    const silentMs = nowMs - this.#heardMs;
+    const silentMs = nowMs - this.#lastAnswerMs;
     if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS2)
       return;
     if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS2))
@@ -3839,8 +3844,8 @@ class Endpoint {
     const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
     if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember")
-      this.#answered();
-    else if (this.#heardMs < sentMs)
+      this.#recordAnswer();
+    else if (this.#lastAnswerMs < sentMs)
       this.abandon();
   }
   #tlsFailure(status) {
@@ -3848,7 +3853,7 @@ class Endpoint {
     if (onTlsFailure === undefined)
       return null;
     const { tlsError, tlsAdvice } = this.#channel;
-    const isRefused = isCertificateRefusal(endingOf(status));
+    const isRefused = isCertificateRefusal(errorStatusOf(status));
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
     if (problem === null) {
       if (status.code !== STATUS.unavailable || tlsAdvice === undefined)
@@ -3943,9 +3948,9 @@ class EndpointPicker {
 }
 
 // src/client-core/replacement.ts
-var PATIENCE_MS = 5000;
+var REPLACEMENT_WAIT_MS = 5000;
 
-class Replacement {
+class ReplacementDetector {
   #addresses;
   memberAddresses = new Set;
   #foreignSinceMs = new Map;
@@ -3966,32 +3971,32 @@ class Replacement {
     this.#foreignSinceMs.set(address, sinceMs);
     if (!this.memberAddresses.has(address))
       return false;
-    return nowMs - sinceMs >= PATIENCE_MS || this.#addresses.every((each) => this.#foreignSinceMs.has(each));
+    return nowMs - sinceMs >= REPLACEMENT_WAIT_MS || this.#addresses.every((each) => this.#foreignSinceMs.has(each));
   }
 }
 
 // src/client-core/write-ids.ts
 var import_node_crypto = require("node:crypto");
-class WriteIds {
+class WriteIdAllocator {
   #secret = import_node_crypto.randomBytes(16).toString("hex");
   #unanswered = new Set;
   #newest = 0;
-  #pending = 1;
+  #oldestUnanswered = 1;
   next(user, revision) {
     const call = ++this.#newest;
     const ids = {
       secret: this.#secret,
       user: user && Buffer.from(user).toString("hex"),
       call,
-      pending: this.#pending
+      pending: this.#oldestUnanswered
     };
     this.#unanswered.add(call);
     return {
       header: (isRepeated) => formatClientCall({ ...ids, sinceRevision: isRepeated ? revision : null }),
       finish: () => {
         this.#unanswered.delete(call);
-        while (this.#pending <= this.#newest && !this.#unanswered.has(this.#pending))
-          this.#pending += 1;
+        while (this.#oldestUnanswered <= this.#newest && !this.#unanswered.has(this.#oldestUnanswered))
+          this.#oldestUnanswered += 1;
       }
     };
   }
@@ -4000,24 +4005,24 @@ class WriteIds {
 // src/client-core/connection.ts
 var RETRY4 = { firstMs: 10, maxMs: 250 };
 var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
-var RETURN = { firstMs: 1000, maxMs: 60000 };
-var RETURN_CALL_MS = 5000;
+var OLD_CLUSTER_POLL = { firstMs: 1000, maxMs: 60000 };
+var OLD_CLUSTER_TIMEOUT_MS = 5000;
 
-class Connection {
+class FailoverConnection {
   startingWatches = new Set;
   #settings;
   #dialing;
   #login;
   #authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   #closing = new AbortController;
-  #ids = new WriteIds;
+  #ids = new WriteIdAllocator;
   #picker;
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = () => {};
   #revision = 0;
   #clusterId;
-  #verified = null;
+  #verifiedEndpoint = null;
   #replacement;
   #replaced = new AbortController;
   #successor = null;
@@ -4027,7 +4032,7 @@ class Connection {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = settings;
-    this.#replacement = new Replacement(settings.addresses);
+    this.#replacement = new ReplacementDetector(settings.addresses);
     this.#dialing = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     const first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
     this.#picker = new EndpointPicker(this.#dialing, settings.addresses, first);
@@ -4058,12 +4063,12 @@ class Connection {
       throw new KvError("closed", "the client is closed");
     this.#openWrites += 1;
     if (this.startingWatches.size > 0)
-      await within(Promise.allSettled(this.startingWatches), budget);
-    const write = { id: null, isDoubtful: false, retryScope: undefined };
+      await withinBudget(Promise.allSettled(this.startingWatches), budget);
+    const write = { id: null, mayHaveApplied: false, retryScope: undefined };
     try {
       return await this.#call(rpc, request, budget, write);
     } catch (cause) {
-      if (!write.isDoubtful)
+      if (!write.mayHaveApplied)
         throw cause;
       throw new KvError("unknownOutcome", `the write may or may not take effect: ${cause.message}`, { cause });
     } finally {
@@ -4075,7 +4080,7 @@ class Connection {
   async finishWrites(budget) {
     this.#refusesWrites = true;
     if (this.#openWrites > 0)
-      await within(new Promise((resolve) => this.#writesEnded = resolve), budget);
+      await withinBudget(new Promise((resolve) => this.#writesEnded = resolve), budget);
   }
   async logIn() {
     await this.#login?.logIn(this.#authenticate);
@@ -4087,7 +4092,7 @@ class Connection {
       return;
     const isRaftKv = this.#picker.latest?.isRaftKv === true;
     const endpoints = addresses.map((address) => new Endpoint(this.#dialing, address, PROBE_TIMEOUT.firstMs));
-    await Promise.allSettled(endpoints.map((each) => this.#survey(each)));
+    await Promise.allSettled(endpoints.map((each) => this.#identifyCluster(each)));
     if (!isRaftKv)
       return;
     const byScope = new Map(endpoints.flatMap(({ retryScope, address }) => retryScope === undefined ? [] : [[retryScope, address]]));
@@ -4101,7 +4106,7 @@ class Connection {
     this.#closing.abort(new KvError("closed", "the client is closed"));
     this.#picker.latest?.abandon();
   }
-  async #survey(endpoint) {
+  async #identifyCluster(endpoint) {
     await endpoint.open(this.closed);
     if (!endpoint.isRaftKv) {
       const attempt = await endpoint.send(RPCS.members, {}, budgetOf({ signal: this.closed }, PROBE_TIMEOUT.firstMs));
@@ -4113,16 +4118,16 @@ class Connection {
   async #call(rpc, request, budget, write) {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
     if (login !== null && this.#needsLogin)
-      await within(this.logIn(), budget);
+      await withinBudget(this.logIn(), budget);
     const call = {
       budget,
       login,
       rounds: 0,
       endpoint: this.endpoint,
       sentMs: 0,
-      last: null,
+      lastError: null,
       neededMs: 0,
-      foreign: []
+      foreignAddresses: []
     };
     try {
       return await makeCall({
@@ -4133,19 +4138,19 @@ class Connection {
           return isReady ? null : this.#awaitEndpoint(call);
         },
         send: async () => {
-          this.#requireTime(budget, call.last);
+          this.#throwIfEnded(budget, call.lastError);
           call.rounds += 1;
           call.sentMs = performance.now();
           const outcome = await this.#attempt(defined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
           if ("error" in outcome)
-            call.last = outcome.error;
+            call.lastError = outcome.error;
           return outcome;
         },
-        within: (renewal) => within(renewal, budget),
-        retry: (failure) => this.#retry(call, failure, write)
+        within: (renewal) => withinBudget(renewal, budget),
+        retry: (failure) => this.#prepareRetry(call, failure, write)
       });
     } catch (error) {
-      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsCheck(call.endpoint))
+      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsClusterCheck(call.endpoint))
         call.endpoint.abandon();
       throw error;
     }
@@ -4156,44 +4161,44 @@ class Connection {
       if (call.rounds > 0)
         await sleep(backoffMs(RETRY4, call.rounds) * (0.5 + Math.random()), budget);
       if (login?.token === null && login.pending !== null)
-        await within(login.pending, budget);
+        await withinBudget(login.pending, budget);
       if (call.neededMs > 0 && leftMs(budget) < call.neededMs)
-        await this.#runOut(call);
-      this.#requireTime(budget, call.last);
+        await this.#failAtDeadline(call);
+      this.#throwIfEnded(budget, call.lastError);
       if (this.endpoint === null)
-        await within(this.#picker.openNext(this.closed), budget).catch((error) => {
+        await withinBudget(this.#picker.openNext(this.closed), budget).catch((error) => {
           this.#replacement.recordFailure(error);
-          if (call.foreign.length > 0)
+          if (call.foreignAddresses.length > 0)
             return;
           if (error.code === "unauthenticated")
             throw error;
-          call.last = error;
+          call.lastError = error;
         });
       call.endpoint = this.endpoint;
       if (call.endpoint === null)
         call.rounds += 1;
     } while (call.endpoint === null);
   }
-  async #runOut({ budget, last }) {
-    const stop = following(budget.signal, this.closed);
+  async #failAtDeadline({ budget, lastError }) {
+    const stop = linkedAbortController(budget.signal, this.closed);
     await sleep(leftMs(budget), stop);
     stop.abort();
-    this.#requireTime({ deadline: 0, signal: budget.signal }, last);
+    this.#throwIfEnded({ deadline: 0, signal: budget.signal }, lastError);
   }
-  #retry(call, { error, remedy }, write) {
-    const { budget, foreign } = call;
+  #prepareRetry(call, { error, remedy }, write) {
+    const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      if (this.#successor !== null && foreign.includes(endpoint.address))
+      if (this.#successor !== null && foreignAddresses.includes(endpoint.address))
         throw error;
-      foreign.push(endpoint.address);
+      foreignAddresses.push(endpoint.address);
     }
-    if (this.#settings.addresses.every((address) => foreign.includes(address)))
+    if (this.#settings.addresses.every((address) => foreignAddresses.includes(address)))
       throw error;
-    this.#requireTime(budget, error);
+    this.#throwIfEnded(budget, error);
     if (remedy === "otherMember" && leftMs(budget) > RETRY4.firstMs)
       endpoint.abandon();
-    if (write?.isDoubtful === true && write.retryScope === undefined)
+    if (write?.mayHaveApplied === true && write.retryScope === undefined)
       throw error;
     const { factor, minMs, maxMs } = AFTER_OVERLOAD;
     const tookMs = performance.now() - call.sentMs;
@@ -4210,11 +4215,11 @@ class Connection {
   }
   async #attempt(endpoint, rpc, request, budget, write) {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
-    if (this.#needsCheck(endpoint) && !isPreliminary) {
+    if (this.#needsClusterCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check))
         return check;
-      this.#requireTime(budget, null);
+      this.#throwIfEnded(budget, null);
     }
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
@@ -4225,38 +4230,38 @@ class Connection {
       if (refusal !== null)
         return { error: refusal, effect: "none", remedy: "otherMember" };
     }
-    const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepare(write, endpoint));
-    if ("response" in attempt && this.#isOfCluster(attempt.response, endpoint)) {
+    const attempt = await endpoint.send(rpc, request, budget, write === null ? {} : this.#prepareWrite(write, endpoint));
+    if ("response" in attempt && this.#verifyCluster(attempt.response, endpoint)) {
       this.#picker.recordAnswer();
-      this.#revision = revisionOf(attempt.response) || this.#revision;
+      this.#revision = responseRevision(attempt.response) || this.#revision;
       return attempt;
     }
-    const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : otherCluster(endpoint.address);
+    const failure = "error" in attempt ? failureOf(attempt.error, endpoint) : foreignClusterFailure(endpoint.address);
     this.#replacement.recordFailure(failure.error);
     if (write !== null && failure.effect !== "none")
-      write.isDoubtful = failure.effect !== "noneEver";
+      write.mayHaveApplied = failure.effect !== "noneEver";
     return write !== null && failure.effect === "unknownEver" ? { ...failure, remedy: null } : failure;
   }
-  #needsCheck(endpoint) {
-    return this.#clusterId !== undefined && endpoint !== this.#verified;
+  #needsClusterCheck(endpoint) {
+    return this.#clusterId !== undefined && endpoint !== this.#verifiedEndpoint;
   }
-  #isOfCluster({ header }, endpoint) {
+  #verifyCluster({ header }, endpoint) {
     const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
     if (clusterId === 0n)
       return true;
     this.#clusterId ??= clusterId;
-    if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
+    if (endpoint !== this.#verifiedEndpoint && endpoint.sourceClusterId === this.#clusterId.toString(16))
       this.#clusterId = clusterId;
-    this.#verified = clusterId === this.#clusterId ? endpoint : null;
+    this.#verifiedEndpoint = clusterId === this.#clusterId ? endpoint : null;
     this.#trackReplacement(endpoint.address, clusterId);
-    return this.#verified !== null;
+    return this.#verifiedEndpoint !== null;
   }
   #trackReplacement(address, clusterId) {
     if (clusterId === this.#clusterId) {
       this.#replacement.recordOwn(address);
-      this.#dismissSuccessor();
+      this.#closeSuccessor();
     } else if (this.#successor === null && this.#replacement.recordForeign(address, performance.now())) {
-      const successor = new Connection({
+      const successor = new FailoverConnection({
         ...this.#settings,
         first: this.#settings.addresses.indexOf(address)
       });
@@ -4268,46 +4273,46 @@ class Connection {
       onAbort(this.closed, () => successor.close());
       this.#successor = successor;
       this.#replaced.abort();
-      this.#lookForReturn(successor.closed);
+      this.#pollForOldCluster(successor.closed);
     }
   }
-  async #lookForReturn(signal) {
-    for (let looks = 1;; looks++) {
-      await new Promise((resolve) => setTimeout(resolve, backoffMs(RETURN, looks)).unref());
+  async #pollForOldCluster(signal) {
+    for (let polls = 1;; polls++) {
+      await new Promise((resolve) => setTimeout(resolve, backoffMs(OLD_CLUSTER_POLL, polls)).unref());
       if (signal.aborted)
         return;
-      await this.read(RPCS.members, {}, budgetOf({ signal }, RETURN_CALL_MS)).catch(() => {});
+      await this.read(RPCS.members, {}, budgetOf({ signal }, OLD_CLUSTER_TIMEOUT_MS)).catch(() => {});
     }
   }
-  #dismissSuccessor() {
+  #closeSuccessor() {
     const successor = this.#successor;
     if (successor === null)
       return;
     this.#successor = null;
     this.#replaced = new AbortController;
-    successor.#dismissSuccessor();
+    successor.#closeSuccessor();
     successor.#replaced.abort();
     successor.close();
   }
   async #awaitScope(write, endpoint, budget) {
-    await within(endpoint.askForScope(), budget);
-    this.#requireTime(budget, null);
+    await withinBudget(endpoint.askForScope(), budget);
+    this.#throwIfEnded(budget, null);
     if (!endpoint.isUsable)
       return new KvError("unavailable", `${endpoint.address} cannot serve writes`);
-    if (!write.isDoubtful || endpoint.retryScope !== undefined)
+    if (!write.mayHaveApplied || endpoint.retryScope !== undefined)
       return null;
     return new KvError("unavailable", `${endpoint.address} would not recognise the write`);
   }
-  #prepare(write, { address, retryScope, user }) {
-    if (write.isDoubtful && retryScope !== write.retryScope)
+  #prepareWrite(write, { address, retryScope, user }) {
+    if (write.mayHaveApplied && retryScope !== write.retryScope)
       throw new KvError("clusterChanged", `${address} would not recognise the write: it is of another cluster`);
     write.retryScope = retryScope;
     if (retryScope === undefined)
       return { until: this.closed };
     write.id ??= this.#ids.next(this.#settings.login?.name ?? user, this.#revision);
-    return { headers: { [CLIENT_CALL]: write.id.header(write.isDoubtful) } };
+    return { headers: { [CLIENT_CALL]: write.id.header(write.mayHaveApplied) } };
   }
-  #requireTime(budget, last) {
+  #throwIfEnded(budget, last) {
     if (budget.signal?.aborted === true)
       throw abortError(budget.signal);
     this.closed.throwIfAborted();
@@ -4332,7 +4337,7 @@ var grpc = __toESM(require("@grpc/grpc-js"), 1);
 // src/client-core/channel.ts
 var import_node_stream = require("node:stream");
 var SCHEME = "raftkv";
-var RESOLVE = "raftkv.resolve";
+var RESOLVE_OPTION = "raftkv.resolve";
 var OPTIONS2 = {
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
@@ -4349,7 +4354,7 @@ class SocketChannel {
   client;
   tlsError = null;
   #settings;
-  #connects = [];
+  #connectAborts = [];
   #sockets = new Set;
   #mayConnect = true;
   #isClosed = false;
@@ -4362,7 +4367,7 @@ class SocketChannel {
           throw new Error("the connection has ended");
       },
       connect: async (plain) => ({
-        socket: counting(await this.#adopt(plain)),
+        socket: withByteCount(await this.#trackAndSecure(plain)),
         secure: settings.secure !== null
       }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
@@ -4371,7 +4376,7 @@ class SocketChannel {
     this.client = new grpc.Client(`${SCHEME}:${address}`, credentials, {
       ...OPTIONS2,
       ...settings.options,
-      [RESOLVE]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
+      [RESOLVE_OPTION]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
     });
   }
   get receivedBytes() {
@@ -4382,7 +4387,7 @@ class SocketChannel {
       return;
     return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
   }
-  pin() {
+  forbidReconnect() {
     this.#mayConnect = false;
   }
   close() {
@@ -4394,21 +4399,21 @@ class SocketChannel {
     setImmediate(() => {
       for (const socket of this.#sockets)
         socket.destroy();
-      for (const each of this.#connects)
+      for (const each of this.#connectAborts)
         each.abort();
     });
   }
   async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = inTurn(ips, this.#settings.round).map((host) => {
+    const endpoints = rotateIps(ips, this.#settings.round).map((host) => {
       const connect = new AbortController;
-      this.#connects.push(connect);
+      this.#connectAborts.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
     });
     return { ok: true, value: endpoints };
   }
-  async #adopt(plain) {
+  async #trackAndSecure(plain) {
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.secure === null)
       return plain;
@@ -4423,14 +4428,14 @@ class SocketChannel {
     }
   }
 }
-function inTurn(ips, round) {
+function rotateIps(ips, round) {
   if (round === 0)
     return ips;
   const sorted = ips.toSorted();
   const first = round % ips.length;
   return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
-function counting(socket) {
+function withByteCount(socket) {
   if (process.versions["bun"] === undefined || socket.destroyed)
     return socket;
   const stream = new import_node_stream.Duplex({
@@ -4457,7 +4462,7 @@ class ChannelResolver {
   #listener;
   #isStarted = false;
   constructor(_, listener, options) {
-    this.#resolve = options[RESOLVE];
+    this.#resolve = options[RESOLVE_OPTION];
     this.#listener = listener;
   }
   static getDefaultAuthority({ path }) {
@@ -4490,14 +4495,14 @@ function credentialsWith(grpc, isSecure, connector) {
 }
 
 // src/sdk/dialing.ts
-function dialingWith(tls) {
+function dialSettingsFor(tls) {
   const context = tls === null ? null : contextOf(tls);
   return {
     grpc,
     dial: (address, round) => new SocketChannel(grpc, address, {
       lookUp,
       round,
-      secure: context === null ? null : (plain) => secured(plain, hostOf(address), context)
+      secure: context === null ? null : (plain) => startTls(plain, hostOf(address), context)
     })
   };
 }
@@ -4510,9 +4515,9 @@ async function lookUp(host) {
   return ips;
 }
 function contextOf(tls) {
-  requireOnly(tls, "ca", "cert", "key");
+  requireKnownFields(tls, "ca", "cert", "key");
   const [ca, key, cert] = ["ca", "key", "cert"].map((name) => {
-    const pem = tls[name] === undefined ? undefined : bytesOf(tls[name], `tls.${name}`);
+    const pem = tls[name] === undefined ? undefined : bytesArgument(tls[name], `tls.${name}`);
     if (pem?.includes("-----BEGIN") === false)
       throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
     return pem;
@@ -4526,7 +4531,7 @@ function contextOf(tls) {
     throw invalidArgument(`tls: ${describeError(error)}`);
   }
 }
-async function secured(plain, host, secureContext) {
+async function startTls(plain, host, secureContext) {
   const socket = import_node_tls.connect({
     socket: plain,
     secureContext,
@@ -4554,8 +4559,8 @@ async function connect2(options = {}) {
   const addresses = parsed.map(({ address }) => address);
   const tlsFailures = new Map;
   let isConnecting = true;
-  const connection = new Connection({
-    ...dialingWith(isTls ? tls ?? {} : null),
+  const connection = new FailoverConnection({
+    ...dialSettingsFor(isTls ? tls ?? {} : null),
     addresses,
     onTlsFailure(address, error) {
       tlsFailures.set(address, error);
@@ -4568,10 +4573,10 @@ async function connect2(options = {}) {
   });
   try {
     const budget = connection.budgetOf(options);
-    await within(connection.logIn(), { ...budget, deadline: Infinity });
+    await withinBudget(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
     isConnecting = false;
-    await within(connection.requireOneCluster(), budget);
+    await withinBudget(connection.requireOneCluster(), budget);
     return newClient(connection);
   } catch (error) {
     connection.close();

@@ -61,12 +61,12 @@ var import_node_dgram = require("node:dgram");
 var import_node_events = require("node:events");
 var import_node_net = require("node:net");
 var HOST = "127.0.0.1";
-var LOWEST = 12000;
-var HIGHEST = 31000;
+var LOWEST_PORT = 12000;
+var HIGHEST_PORT = 31000;
 var ATTEMPTS = 200;
 async function reservePort() {
   for (let attempt = 1;; attempt += 1) {
-    const port = import_node_crypto.randomInt(LOWEST, HIGHEST);
+    const port = import_node_crypto.randomInt(LOWEST_PORT, HIGHEST_PORT);
     const socket = import_node_dgram.createSocket("udp4");
     try {
       const bound = import_node_events.once(socket, "listening");
@@ -150,11 +150,11 @@ while read -r line; do groups=$line; done
 for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 [ -z "$groups" ] || sleep 0.2
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
-var GATE = 'read -r line && exec "$@"';
+var START_GATE_SCRIPT = 'read -r line && exec "$@"';
 var IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 var QUOTED_LINES = 20;
 
-class Child {
+class SandboxProcess {
   process;
   end = null;
   #ended;
@@ -195,7 +195,7 @@ class Child {
 
 class Sandbox {
   directory = import_node_path2.resolve(import_node_os.tmpdir(), `raftkv-testing-${import_node_crypto2.randomUUID()}`);
-  #watchdog = new Child(WATCHDOG, [this.directory], "ignore");
+  #watchdog = new SandboxProcess(WATCHDOG, [this.directory], "ignore");
   #running = new Map;
   #ports = [];
   async reservePort() {
@@ -207,7 +207,7 @@ class Sandbox {
     import_node_fs.mkdirSync(this.directory, { recursive: true, mode: 448 });
     const log = import_node_fs.openSync(import_node_path2.join(this.directory, `${name}.log`), "w");
     try {
-      const child = new Child(GATE, command, log);
+      const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
       if (child.process.pid === undefined)
         return child;
       this.#running.set(child, signal);

@@ -1,8 +1,8 @@
 /** Implements `watch` and `history`, which yield changes with decoded values. */
 import { defined } from "../../base/assert.ts";
-import { integerOf, rangeOf, requireOptions, requireType } from "../arguments.ts";
-import type { Connection } from "../../client-core/connection.ts";
-import { endable } from "../endable.ts";
+import { integerOf, rangeArgument, requireOptions, requireType } from "../arguments.ts";
+import type { FailoverConnection } from "../../client-core/connection.ts";
+import { abortableGenerator } from "../endable.ts";
 import { KvError } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type {
@@ -14,11 +14,11 @@ import type {
   WatchEvent,
   WatchOptions,
 } from "../types.ts";
-import { changeOf, entryOf, unlessInvalid, type Codec } from "../values.ts";
-import { Watch, type RawEvent } from "../watch.ts";
+import { decodeKeyChange, decodeKeyValue, unlessInvalid, type Codec } from "../values.ts";
+import { ResumingWatch, type RawEvent } from "../watch.ts";
 
 export function watch<Value>(
-  connection: Connection,
+  connection: FailoverConnection,
   options: Keys & WatchOptions,
   codec: Codec<Value, never>,
   closing: AbortSignal,
@@ -26,21 +26,21 @@ export function watch<Value>(
   requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
-  const range = rangeOf(options);
-  return endable(
+  const range = rangeArgument(options);
+  return abortableGenerator(
     options.signal,
-    (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec),
+    (signal) => eventsOf(new ResumingWatch(connection, range, { ...options, signal }), options, codec),
     closing,
   );
 }
 
 async function* eventsOf<Value>(
-  source: Watch,
+  source: ResumingWatch,
   options: WatchOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<WatchEvent<Value>> {
   const decode = (event: RawEvent): Promise<Change<Value>> =>
-    options.previous === true ? withPrevious(event, codec) : changeOf(event.kv, codec);
+    options.previous === true ? withPrevious(event, codec) : decodeKeyChange(event.kv, codec);
   for await (const { events } of source.revisions()) {
     // The whole revision is decoded first. Invalid values may be skipped, so only then is it known which event is the
     // last.
@@ -72,27 +72,29 @@ async function withPrevious<Value>(
   if (!old && kv.version !== 1n)
     throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
   // An invalid previous value is ignored, so that the event which corrects it is still delivered.
-  const previous = old ? await entryOf(old, codec).catch(() => undefined) : undefined;
-  return Object.assign(await changeOf(kv, codec), { previous });
+  const previous = old ? await decodeKeyValue(old, codec).catch(() => undefined) : undefined;
+  return Object.assign(await decodeKeyChange(kv, codec), { previous });
 }
 
 export function history<Value>(
-  connection: Connection,
+  connection: FailoverConnection,
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
   requireOptions(options, "key", "prefix", "fromRevision", "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
-  return endable(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
+  return abortableGenerator(options.signal, (signal) =>
+    pastChanges(connection, { ...options, signal }, codec),
+  );
 }
 
 /** Each page has the whole timeout, so a slow consumer does not run out of time. */
 async function* pastChanges<Value>(
-  connection: Connection,
+  connection: FailoverConnection,
   options: Keys & ChangesOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): AsyncGenerator<PastChange<Value>> {
-  const { key: start, range_end: rangeEnd } = rangeOf(options);
+  const { key: start, range_end: rangeEnd } = rangeArgument(options);
   const request = {
     key: start,
     rangeEnd,
@@ -116,7 +118,7 @@ async function* pastChanges<Value>(
         version: BigInt(version),
         lease: BigInt(lease),
       };
-      const change = await unlessInvalid(changeOf(kv, codec), options);
+      const change = await unlessInvalid(decodeKeyChange(kv, codec), options);
       if (change === undefined) continue;
       yield Object.assign(change, {
         time: stamp === null ? undefined : new Date(stamp.timeMs),

@@ -1,21 +1,21 @@
 /** Lists and counts the keys with a prefix. */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import {
-  bytesOf,
+  bytesArgument,
   integerOf,
   keyAfter,
-  rangeOf,
+  rangeArgument,
   requireOptions,
   requireType,
   type Range,
 } from "../arguments.ts";
-import { abortError, within } from "../../client-core/budget.ts";
-import type { Connection } from "../../client-core/connection.ts";
-import { endable } from "../endable.ts";
+import { abortError, withinBudget } from "../../client-core/budget.ts";
+import type { FailoverConnection } from "../../client-core/connection.ts";
+import { abortableGenerator } from "../endable.ts";
 import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
-import { entryOf, nameOf, unlessInvalid, type Codec } from "../values.ts";
+import { decodeKeyValue, keyToString, unlessInvalid, type Codec } from "../values.ts";
 import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";
 
 const OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
@@ -23,28 +23,28 @@ const OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
 const OPEN_END = Buffer.from([0]);
 
 export function listEntries<Value>(
-  connection: Connection,
+  connection: FailoverConnection,
   options: ListOptions & InvalidOptions,
   codec: Codec<Value, never>,
 ): Listing<Value> {
   requireOptions(options, ...OPTIONS, "onInvalid");
   requireType(options.onInvalid, "function", "onInvalid");
   return listing(connection, firstRequest(options), options, (kv) =>
-    unlessInvalid(entryOf(kv, codec), options),
+    unlessInvalid(decodeKeyValue(kv, codec), options),
   );
 }
 
-export function listKeys(connection: Connection, options: ListOptions): KeyListing {
+export function listKeyNames(connection: FailoverConnection, options: ListOptions): KeyListing {
   requireOptions(options, ...OPTIONS);
   return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) =>
-    nameOf(key),
+    keyToString(key),
   );
 }
 
-export async function count(connection: Connection, options: ListOptions): Promise<number> {
+export async function count(connection: FailoverConnection, options: ListOptions): Promise<number> {
   requireOptions(options, "prefix", "revision");
   const request = {
-    ...rangeOf(options),
+    ...rangeArgument(options),
     revision: integerOf(options.revision, "revision"),
     count_only: true,
   };
@@ -54,8 +54,8 @@ export async function count(connection: Connection, options: ListOptions): Promi
 function firstRequest(options: ListOptions): PageRequest {
   const { start, reverse = false } = options;
   requireType(reverse, "boolean", "reverse");
-  const all = rangeOf(options);
-  const range = start === undefined ? all : rangeFrom(all, bytesOf(start, "start"), reverse);
+  const all = rangeArgument(options);
+  const range = start === undefined ? all : rangeFrom(all, bytesArgument(start, "start"), reverse);
   return {
     // An empty range still needs a request, to learn the list's revision.
     ...(range ?? { key: all.key, count_only: true }),
@@ -78,7 +78,7 @@ function rangeFrom(range: Range, start: Buffer, isReverse: boolean): Range | nul
  * towards the limit.
  */
 function listing<Item>(
-  connection: Connection,
+  connection: FailoverConnection,
   request: PageRequest,
   options: ListOptions,
   itemOf: (kv: KeyValue) => Promise<Item | undefined>,
@@ -96,7 +96,7 @@ function listing<Item>(
       reading ??= readPage(connection, request, { timeoutMs, signal })
         .then((page) => (first = page))
         .finally(() => (reading = undefined));
-      await within(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
+      await withinBudget(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
         // The shared read may have been aborted by another iterator. The loop then starts it again.
         if (!hasCode(error, "aborted")) throw error;
       });
@@ -121,6 +121,6 @@ function listing<Item>(
 
   return {
     revision: async () => request.revision || (await firstPage(options.signal)).revision,
-    [Symbol.asyncIterator]: () => endable(options.signal, items),
+    [Symbol.asyncIterator]: () => abortableGenerator(options.signal, items),
   };
 }

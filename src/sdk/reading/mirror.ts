@@ -8,32 +8,32 @@
  */
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
-import { integerOf, rangeOf, requireOptions, requireType, type Range } from "../arguments.ts";
+import { integerOf, rangeArgument, requireOptions, requireType, type Range } from "../arguments.ts";
 import {
   abortError,
-  following,
+  linkedAbortController,
   leftMs,
   onAbort,
   sleep,
-  within,
-  type Budget,
+  withinBudget,
+  type TimeBudget,
 } from "../../client-core/budget.ts";
-import type { Connection } from "../../client-core/connection.ts";
+import type { FailoverConnection } from "../../client-core/connection.ts";
 import { KvError, hasCode, invalidArgument } from "../../client-core/errors.ts";
-import { RPCS, revisionOf } from "../../client-core/rpcs.ts";
+import { RPCS, responseRevision } from "../../client-core/rpcs.ts";
 import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
 import { warn } from "../warning.ts";
-import { Watch, clusterChanged, falseIfPassing } from "../watch.ts";
+import { ResumingWatch, clusterChanged, falseIfTransient } from "../watch.ts";
 import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
 import { Replica } from "./replica.ts";
 
 const CHECK_MS = 1000;
 /** How long `isInTouch` stays true after a successful check. It covers the next check and a leader election. */
-const TOUCH_MS = 5000;
+const FRESHNESS_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 const START_OVER_MS = 100;
-const ASKING: Backoff = { firstMs: 4, maxMs: 250 };
+const PROGRESS_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_FIRST_LISTS = 10;
 /** A scan makes the server read all keys. The pause after it is this many times as long as the scan. */
@@ -48,14 +48,14 @@ interface Moment {
 const NEVER: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
 
 /** The entries from one listing of the keys, updated by the watch that follows it. */
-interface Source<Value> {
+interface StagedReplica<Value> {
   readonly replica: Replica<Value>;
   /** The last revision whose changes are all staged in `replica`. */
   revision: number;
 }
 
 export class LiveMirror<Value> implements Mirror<Value> {
-  #connection: Connection;
+  #connection: FailoverConnection;
   readonly #range: Range;
   readonly #name: string;
   readonly #codec: Codec<Value, never>;
@@ -69,37 +69,37 @@ export class LiveMirror<Value> implements Mirror<Value> {
   #replica: Replica<Value>;
   #revision = 0;
   /** The revision reached in this session. It equals `#revision`, but is 0 after a restore until the keys are loaded again. */
-  #reached = 0;
+  #sessionRevision = 0;
   #error: KvError | undefined;
-  #watch: Watch | null = null;
+  #watch: ResumingWatch | null = null;
   /** The map has every write that was acknowledged before this moment. */
-  #confirmed = NEVER;
+  #confirmedAt = NEVER;
   #expiry: ReturnType<typeof setTimeout> | undefined;
   /** The status that the listeners were last notified of. */
   #announced: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
-  #isAsking = false;
+  #isRequestingProgress = false;
   #nextScanMs = 0;
 
-  private constructor(connection: Connection, options: MirrorOptions, codec: Codec<Value, never>) {
+  private constructor(connection: FailoverConnection, options: MirrorOptions, codec: Codec<Value, never>) {
     this.#connection = connection;
-    this.#range = rangeOf(options);
+    this.#range = rangeArgument(options);
     this.#name = `a mirror of ${JSON.stringify(Buffer.from(options.prefix).toString())}`;
     this.#codec = codec;
     this.#onInvalid = options.onInvalid;
     this.#replica = this.#newReplica();
-    this.#stop = following(connection.closed);
-    this.#session = following(this.#stop.signal);
+    this.#stop = linkedAbortController(connection.closed);
+    this.#session = linkedAbortController(this.#stop.signal);
     this.#timeoutMs = options.timeoutMs;
     onAbort(this.#stop.signal, () => {
       clearTimeout(this.#expiry);
-      this.#announce();
+      this.#notifyListeners();
       this.#listeners.clear();
     });
   }
 
   /** Resolves when the keys are loaded. Rejects with KvError. */
   static async open<Value>(
-    connection: Connection,
+    connection: FailoverConnection,
     options: MirrorOptions,
     codec: Codec<Value, never>,
   ): Promise<Mirror<Value>> {
@@ -131,7 +131,9 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   get isInTouch(): boolean {
-    return !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+    return (
+      !this.#session.signal.aborted && this.#error === undefined && ageMs(this.#confirmedAt) < FRESHNESS_MS
+    );
   }
 
   get size(): number {
@@ -195,7 +197,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   /** The options of the mirror's own calls. */
-  get #calls(): CallOptions {
+  get #callOptions(): CallOptions {
     return { timeoutMs: this.#timeoutMs, signal: this.#session.signal };
   }
 
@@ -208,7 +210,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   }
 
   async #start(): Promise<void> {
-    let source: Source<Value> | undefined;
+    let source: StagedReplica<Value> | undefined;
     for (let lists = 1; source === undefined; lists++)
       source = await this.#load().catch((error: unknown) => {
         if (hasCode(error, "compacted") && lists < MAX_FIRST_LISTS) return undefined;
@@ -219,37 +221,37 @@ export class LiveMirror<Value> implements Mirror<Value> {
     void this.#runSessions(source);
   }
 
-  async #runSessions(first: Source<Value>): Promise<void> {
-    for (let source: Source<Value> | null = first; !this.#isStopped(); source = null) {
+  async #runSessions(first: StagedReplica<Value>): Promise<void> {
+    for (let source: StagedReplica<Value> | null = first; !this.#isStopped(); source = null) {
       const session = this.#session;
       const fail = (error: KvError): void => this.#fail(error, session);
       const forget = onAbort(this.#connection.replaced, () => session.abort());
-      await Promise.all([this.#follow(source).catch(fail), this.#check().catch(fail)]);
+      await Promise.all([this.#follow(source).catch(fail), this.#pollFreshness().catch(fail)]);
       forget();
       if (!this.#isStopped()) await this.#startOver();
     }
   }
 
   async #startOver(): Promise<void> {
-    if (this.#reached > 0)
+    if (this.#sessionRevision > 0)
       warn(`${this.#name} starts over, because a restored or different cluster has answered`);
-    this.#session = following(this.#stop.signal);
+    this.#session = linkedAbortController(this.#stop.signal);
     this.#watch = null;
-    this.#reached = 0;
-    this.#confirmed = NEVER;
-    this.#announce();
-    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#calls);
+    this.#sessionRevision = 0;
+    this.#confirmedAt = NEVER;
+    this.#notifyListeners();
+    await sleep(START_OVER_MS * (0.5 + Math.random()), this.#callOptions);
     this.#connection = this.#connection.latest;
   }
 
   /** Lists the keys into a new map. Readers keep the old one meanwhile. */
-  async #load(): Promise<Source<Value>> {
+  async #load(): Promise<StagedReplica<Value>> {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
-    const least = this.#reached;
+    const least = this.#sessionRevision;
     let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
     while (request !== null) {
-      const page = await readPage(this.#connection, request, this.#calls);
+      const page = await readPage(this.#connection, request, this.#callOptions);
       if (page.revision < least) throw clusterChanged();
       await source.replica.stage(page.kvs);
       source.replica.publish();
@@ -261,11 +263,14 @@ export class LiveMirror<Value> implements Mirror<Value> {
     return source;
   }
 
-  async #follow(source: Source<Value> | null): Promise<void> {
+  async #follow(source: StagedReplica<Value> | null): Promise<void> {
     for (let failures = 0; !this.#session.signal.aborted; failures++) {
       try {
         source ??= await this.#load();
-        this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
+        this.#watch = new ResumingWatch(this.#connection, this.#range, {
+          ...this.#callOptions,
+          after: source.revision,
+        });
         for await (const { revision, events } of this.#watch.revisions()) {
           await source.replica.stage(events.map(({ kv }) => kv));
           source.revision = revision;
@@ -274,59 +279,59 @@ export class LiveMirror<Value> implements Mirror<Value> {
         }
       } catch (error) {
         if (hasCode(error, "compacted")) source = null;
-        else falseIfPassing(error);
+        else falseIfTransient(error);
       }
       this.#watch = null;
-      await sleep(backoffMs(RETRY, failures + 1) * (0.5 + Math.random()), this.#calls);
+      await sleep(backoffMs(RETRY, failures + 1) * (0.5 + Math.random()), this.#callOptions);
     }
   }
 
   /** Makes the staged changes visible. Without `onInvalid`, readers stay at the last revision at which all values were valid. */
-  #publish({ replica, revision }: Source<Value>): void {
+  #publish({ replica, revision }: StagedReplica<Value>): void {
     // `#scan` can move the map ahead of the watch, which may then still deliver keys that were created and deleted in
     // between.
-    if (this.#session.signal.aborted || revision < this.#reached) return;
+    if (this.#session.signal.aborted || revision < this.#sessionRevision) return;
     this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
-    if (this.#error !== undefined) return this.#announce();
+    if (this.#error !== undefined) return this.#notifyListeners();
     const hasChanges = replica.publish() || replica !== this.#replica;
     this.#replica = replica;
-    this.#reached = revision;
+    this.#sessionRevision = revision;
     this.#revision = revision;
-    this.#announce(hasChanges);
+    this.#notifyListeners(hasChanges);
   }
 
-  async #check(): Promise<void> {
+  async #pollFreshness(): Promise<void> {
     const request = { key: this.#range.key, count_only: true };
-    for (let began = this.#confirmed; !this.#session.signal.aborted;) {
-      await sleep(CHECK_MS - ageMs(began), this.#calls);
+    for (let began = this.#confirmedAt; !this.#session.signal.aborted;) {
+      await sleep(CHECK_MS - ageMs(began), this.#callOptions);
       began = now();
-      const least = this.#reached;
-      const budget = this.#connection.budgetOf(this.#calls);
-      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
+      const least = this.#sessionRevision;
+      const budget = this.#connection.budgetOf(this.#callOptions);
+      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfTransient);
       if (response === false) continue;
-      if (revisionOf(response) < least) throw clusterChanged();
-      await this.#reach(revisionOf(response), { deadline: Infinity });
+      if (responseRevision(response) < least) throw clusterChanged();
+      await this.#reach(responseRevision(response), { deadline: Infinity });
       this.#confirm(began);
     }
   }
 
   #confirm(moment: Moment): void {
-    if (moment.monotonicMs > this.#confirmed.monotonicMs) this.#confirmed = moment;
-    this.#trackTouch();
+    if (moment.monotonicMs > this.#confirmedAt.monotonicMs) this.#confirmedAt = moment;
+    this.#scheduleStaleness();
   }
 
-  #trackTouch(): void {
+  #scheduleStaleness(): void {
     clearTimeout(this.#expiry);
-    const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
+    const remainingMs = FRESHNESS_MS - ageMs(this.#confirmedAt);
     if (remainingMs > 0 && !this.#session.signal.aborted)
-      this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
-    this.#announce();
+      this.#expiry = setTimeout(() => this.#scheduleStaleness(), remainingMs + 1);
+    this.#notifyListeners();
   }
 
-  async #reach(revision: number, budget: Budget): Promise<void> {
+  async #reach(revision: number, budget: TimeBudget): Promise<void> {
     const session = this.#session;
     let movedMs = performance.now();
-    for (let waits = 1; this.#reached < revision || session !== this.#session; waits++) {
+    for (let waits = 1; this.#sessionRevision < revision || session !== this.#session; waits++) {
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
       if (this.#isStopped()) throw this.#error ?? abortError(this.#stop.signal);
       if (session.signal.aborted)
@@ -339,22 +344,22 @@ export class LiveMirror<Value> implements Mirror<Value> {
           this.#error ??
           new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
         );
-      const before = this.#reached;
+      const before = this.#sessionRevision;
       if (waits > 1) void this.#askForProgress(performance.now() - movedMs > CHECK_MS);
-      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
+      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(PROGRESS_BACKOFF, waits));
       await this.#wait(revision, { ...budget, deadline });
-      if (this.#reached > before) movedMs = performance.now();
+      if (this.#sessionRevision > before) movedMs = performance.now();
     }
   }
 
   /** Resolves when the map has the revision, or when the mirror or the budget ends. */
-  async #wait(revision: number, budget: Budget): Promise<void> {
+  async #wait(revision: number, budget: TimeBudget): Promise<void> {
     let wake: (() => void) | undefined;
     const waiter = (): void => {
-      if (this.#reached >= revision || this.#session.signal.aborted) wake?.();
+      if (this.#sessionRevision >= revision || this.#session.signal.aborted) wake?.();
     };
     this.#waiters.add(waiter);
-    await within(new Promise<void>((resolve) => (wake = resolve)), budget);
+    await withinBudget(new Promise<void>((resolve) => (wake = resolve)), budget);
     this.#waiters.delete(waiter);
   }
 
@@ -363,34 +368,39 @@ export class LiveMirror<Value> implements Mirror<Value> {
    * `isOverdue` means that earlier requests got no answer, as behind etcd's proxy. The keys are then scanned instead.
    */
   async #askForProgress(isOverdue: boolean): Promise<void> {
-    if (this.#isAsking || this.#watch === null || this.#error !== undefined) return;
+    if (this.#isRequestingProgress || this.#watch === null || this.#error !== undefined) return;
     const session = this.#session;
-    this.#isAsking = true;
+    this.#isRequestingProgress = true;
     try {
       const isAsked = await this.#watch.askForProgress();
       const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
-      if (needsScan && performance.now() >= this.#nextScanMs) await this.#scan().catch(falseIfPassing);
-      await sleep(ASKING.firstMs, this.#calls);
+      if (needsScan && performance.now() >= this.#nextScanMs) await this.#scan().catch(falseIfTransient);
+      await sleep(PROGRESS_BACKOFF.firstMs, this.#callOptions);
     } catch (error) {
       this.#fail(error as KvError, session);
     }
-    this.#isAsking = false;
+    this.#isRequestingProgress = false;
   }
 
   /** Advances the map to the store's revision without the watch, if a range read shows that no key was changed or deleted. */
   async #scan(): Promise<void> {
-    const before = this.#reached;
+    const before = this.#sessionRevision;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
-    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
+    const response = await this.#connection.read(
+      RPCS.range,
+      request,
+      this.#connection.budgetOf(this.#callOptions),
+    );
     const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
     // The pause is capped, because the scan's duration may include an outage.
-    this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
+    this.#nextScanMs = performance.now() + Math.min(FRESHNESS_MS, pauseMs);
     const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
-    if (!isUnchanged || this.#reached !== before || this.#error !== undefined || this.#watch === null) return;
-    this.#reached = Math.max(before, revisionOf(response));
-    this.#revision = this.#reached;
-    this.#announce();
+    if (!isUnchanged || this.#sessionRevision !== before || this.#error !== undefined || this.#watch === null)
+      return;
+    this.#sessionRevision = Math.max(before, responseRevision(response));
+    this.#revision = this.#sessionRevision;
+    this.#notifyListeners();
   }
 
   #fail(error: KvError, session: AbortController): void {
@@ -408,7 +418,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     this.#error = error;
   }
 
-  #announce(hasChanges: boolean = false): void {
+  #notifyListeners(hasChanges: boolean = false): void {
     for (const waiter of this.#waiters) waiter();
     const { isInTouch, error } = this;
     if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error) return;

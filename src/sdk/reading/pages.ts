@@ -3,9 +3,9 @@ import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import { defined } from "../../base/assert.ts";
 import { keyAfter, type Range } from "../arguments.ts";
 import { leftMs } from "../../client-core/budget.ts";
-import type { Connection } from "../../client-core/connection.ts";
+import type { FailoverConnection } from "../../client-core/connection.ts";
 import { hasCode } from "../../client-core/errors.ts";
-import { RPCS, revisionOf } from "../../client-core/rpcs.ts";
+import { RPCS, responseRevision } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
 /** etcd limits a page only by its keys. So pages begin small, and grow while they stay within the limits of bytes and time. */
@@ -34,7 +34,7 @@ export interface Page {
 }
 
 export async function readPage(
-  connection: Connection,
+  connection: FailoverConnection,
   request: PageRequest,
   options: CallOptions,
 ): Promise<Page> {
@@ -50,7 +50,7 @@ export async function readPage(
   });
   if (response === null) return readPage(connection, { ...request, limit: 1 }, options);
   const { kvs, more } = response;
-  const revision = request.revision || revisionOf(response);
+  const revision = request.revision || responseRevision(response);
   if (!more) return { kvs, revision, next: null };
   const { key } = defined(kvs.at(-1), "a page has keys");
   const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };

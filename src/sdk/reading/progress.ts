@@ -1,11 +1,11 @@
 /** Which servers can be asked for the progress of a watch. */
-import type { Connection } from "../../client-core/connection.ts";
+import type { FailoverConnection } from "../../client-core/connection.ts";
 import type { Endpoint } from "../../client-core/endpoint.ts";
 import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
-const known = new WeakMap<Endpoint, boolean>();
+const progressSupport = new WeakMap<Endpoint, boolean>();
 
 /** Before 3.5.13, etcd answers a request for progress ahead of changes that it has yet to send. */
 export function hasOrderedProgress(version: string): boolean {
@@ -15,18 +15,18 @@ export function hasOrderedProgress(version: string): boolean {
 
 /** Resolves to whether the endpoint's answers to progress requests can be trusted; false if its version is unknown. */
 export async function reportsProgress(
-  connection: Connection,
+  connection: FailoverConnection,
   endpoint: Endpoint,
   options: CallOptions,
 ): Promise<boolean> {
   if (endpoint.isRaftKv) return true;
-  if (!known.has(endpoint)) {
+  if (!progressSupport.has(endpoint)) {
     const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(
       ({ version }) => hasOrderedProgress(version),
       // A denial implies a new enough etcd: only releases after 3.5.13 require a permission for Status.
       (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
     );
-    if (verdict !== undefined && connection.endpoint === endpoint) known.set(endpoint, verdict);
+    if (verdict !== undefined && connection.endpoint === endpoint) progressSupport.set(endpoint, verdict);
   }
-  return known.get(endpoint) === true;
+  return progressSupport.get(endpoint) === true;
 }

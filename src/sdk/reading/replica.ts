@@ -1,7 +1,7 @@
 /** The entries of a mirror. Changes are decoded asynchronously into a staging map, and then published in one synchronous step. */
 import type { KeyValue } from "../../../proto/etcd/kv.ts";
 import type { KvError } from "../../client-core/errors.ts";
-import { invalidValue, nameOf, type Codec } from "../values.ts";
+import { invalidValue, keyToString, type Codec } from "../values.ts";
 
 /** Marks a staged deletion. undefined cannot do that, because a schema may decode a value to undefined. */
 const ABSENT = Symbol("absent");
@@ -23,7 +23,7 @@ export class Replica<Value> {
 
   async stage(kvs: readonly KeyValue[]): Promise<void> {
     for (const kv of kvs) {
-      const key = nameOf(kv.key);
+      const key = keyToString(kv.key);
       let value: Value | typeof ABSENT = ABSENT;
       try {
         if (kv.version > 0n) value = await this.#codec.decode(kv.value);

@@ -1,7 +1,7 @@
 /** "raftkv/testing": a real cluster for the tests of a program. It runs under Bun and Node.js 20. */
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
-import { claimsToLead, flagsOf, isReady, newMember, responds, type Member } from "./member.ts";
+import { claimsToLead, flagsOf, isReady, newMember, responds, type TestMember } from "./member.ts";
 import { Sandbox } from "./sandbox.ts";
 
 const MAX_MEMBERS = 9;
@@ -77,7 +77,7 @@ function packageCommand(): string | null {
 
 class Cluster implements TestCluster {
   readonly #sandbox = new Sandbox();
-  readonly #members: Member[] = [];
+  readonly #members: TestMember[] = [];
   readonly #executable: string;
   readonly #flags: readonly string[];
   #stopped: Promise<void> | null = null;
@@ -150,19 +150,19 @@ class Cluster implements TestCluster {
     return this.stop();
   }
 
-  #launch(member: Member): void {
+  #launch(member: TestMember): void {
     const flags = flagsOf(member, this.#members, this.#sandbox.directory, this.#flags);
     member.child = this.#sandbox.run(member.name, [this.#executable, "etcd", ...flags], "KILL");
     member.isPaused = false;
   }
 
-  #setPaused(member: Member, isPaused: boolean): void {
+  #setPaused(member: TestMember, isPaused: boolean): void {
     if (member.child?.end !== null) throw new Error(`${member.name} is not running: restart it first`);
     member.child.signal(isPaused ? "SIGSTOP" : "SIGCONT");
     member.isPaused = isPaused;
   }
 
-  #member(index: number): Member {
+  #member(index: number): TestMember {
     this.#checkNotStopped();
     const member = this.#members[index];
     if (member !== undefined) return member;
@@ -178,8 +178,12 @@ class Cluster implements TestCluster {
   }
 
   /** Polls `isDone`. Rejects if one of the `needed` members ends, or after WAIT_MS. */
-  async #until(failure: string, needed: readonly Member[], isDone: () => Promise<boolean>): Promise<void> {
-    const logOf = ({ name }: Member): string => `\nThe log of ${name}:\n${this.#sandbox.endOfLog(name)}`;
+  async #until(
+    failure: string,
+    needed: readonly TestMember[],
+    isDone: () => Promise<boolean>,
+  ): Promise<void> {
+    const logOf = ({ name }: TestMember): string => `\nThe log of ${name}:\n${this.#sandbox.endOfLog(name)}`;
     for (const endMs = performance.now() + WAIT_MS; ; await sleep(POLL_MS)) {
       this.#checkNotStopped();
       const ended = needed.find(({ child }) => child?.end !== null);
@@ -192,7 +196,7 @@ class Cluster implements TestCluster {
   }
 }
 
-function isRunning({ child, isPaused }: Member): boolean {
+function isRunning({ child, isPaused }: TestMember): boolean {
   return child?.end === null && !isPaused;
 }
 
@@ -200,6 +204,6 @@ function isRunning({ child, isPaused }: Member): boolean {
  * Resolves to whether the member leads. It asks twice, because a deposed leader that was paused finds out only during
  * `isReady`.
  */
-async function leads(member: Member): Promise<boolean> {
+async function leads(member: TestMember): Promise<boolean> {
   return isRunning(member) && (await claimsToLead(member)) && (await isReady(member)) && claimsToLead(member);
 }

@@ -2,22 +2,22 @@
 import { connect } from "node:net";
 import { join } from "node:path";
 import { HOST } from "./ports.ts";
-import type { Child, Sandbox } from "./sandbox.ts";
+import type { SandboxProcess, Sandbox } from "./sandbox.ts";
 
 const PROBE_MS = 1000;
 
-export interface Member {
+export interface TestMember {
   readonly name: string;
   readonly endpoint: string;
   readonly peerUrl: string;
   /** Probes use this port, so they need neither a certificate nor a user. */
   readonly metricsPort: number;
   /** The member's latest process; null before the first start. */
-  child: Child | null;
+  child: SandboxProcess | null;
   isPaused: boolean;
 }
 
-export async function newMember(sandbox: Sandbox, index: number): Promise<Member> {
+export async function newMember(sandbox: Sandbox, index: number): Promise<TestMember> {
   return {
     name: `member-${index}`,
     endpoint: `${HOST}:${await sandbox.reservePort()}`,
@@ -29,8 +29,8 @@ export async function newMember(sandbox: Sandbox, index: number): Promise<Member
 }
 
 export function flagsOf(
-  member: Member,
-  all: readonly Member[],
+  member: TestMember,
+  all: readonly TestMember[],
   directory: string,
   extra: readonly string[],
 ): string[] {
@@ -49,7 +49,7 @@ export function flagsOf(
   ];
 }
 
-export async function responds(member: Member): Promise<boolean> {
+export async function responds(member: TestMember): Promise<boolean> {
   return (await get(member, "/livez")) !== null;
 }
 
@@ -57,11 +57,11 @@ export async function responds(member: Member): Promise<boolean> {
  * Resolves to whether the member serves a linearizable read, which shows that the leader has committed an entry with a
  * majority.
  */
-export async function isReady(member: Member): Promise<boolean> {
+export async function isReady(member: TestMember): Promise<boolean> {
   return (await get(member, "/readyz")) !== null;
 }
 
-export async function claimsToLead(member: Member): Promise<boolean> {
+export async function claimsToLead(member: TestMember): Promise<boolean> {
   return /^etcd_server_is_leader 1$/m.test((await get(member, "/metrics")) ?? "");
 }
 
@@ -69,7 +69,7 @@ export async function claimsToLead(member: Member): Promise<boolean> {
  * Resolves to the HTTP response, or to null unless its status is 200. It uses a raw socket to bypass HTTP_PROXY and
  * HTTP mocks.
  */
-function get({ metricsPort }: Member, path: string): Promise<string | null> {
+function get({ metricsPort }: TestMember, path: string): Promise<string | null> {
   return new Promise((resolve) => {
     let response = "";
     const socket = connect(metricsPort, HOST).setEncoding("utf8");

@@ -7,8 +7,8 @@ import { createServer } from "node:net";
 export const HOST = "127.0.0.1";
 
 /** The port range lies below the ephemeral ports of Linux and macOS, so the system never hands out these ports by itself. */
-const LOWEST = 12_000;
-const HIGHEST = 31_000;
+const LOWEST_PORT = 12_000;
+const HIGHEST_PORT = 31_000;
 const ATTEMPTS = 200;
 
 export interface ReservedPort {
@@ -19,7 +19,7 @@ export interface ReservedPort {
 /** Reserves a free TCP port with a UDP socket of the same number, which other processes see, too. RaftKV does not use UDP. */
 export async function reservePort(): Promise<ReservedPort> {
   for (let attempt = 1; ; attempt += 1) {
-    const port = randomInt(LOWEST, HIGHEST);
+    const port = randomInt(LOWEST_PORT, HIGHEST_PORT);
     const socket = createSocket("udp4");
     try {
       const bound = once(socket, "listening");

@@ -21,14 +21,14 @@ for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 
 /** Delays a program until the watchdog knows of it. */
-const GATE = 'read -r line && exec "$@"';
+const START_GATE_SCRIPT = 'read -r line && exec "$@"';
 
 /** Environment variables that children do not inherit, because they would change a member's configuration. */
 const IGNORED_VARIABLES = /^(?:ETCD_.*|NOTIFY_SOCKET|BUN_BE_BUN|BUN_OPTIONS)$/;
 const QUOTED_LINES = 20;
 
 /** A shell script in a process group of its own. It does not keep this process alive. */
-export class Child {
+export class SandboxProcess {
   readonly process: ChildProcess;
   /** The exit code, signal or spawn error of the process, as text; null while it runs. */
   end: string | null = null;
@@ -72,9 +72,9 @@ export class Child {
 
 export class Sandbox {
   readonly directory: string = resolve(tmpdir(), `raftkv-testing-${randomUUID()}`);
-  readonly #watchdog = new Child(WATCHDOG, [this.directory], "ignore");
+  readonly #watchdog = new SandboxProcess(WATCHDOG, [this.directory], "ignore");
   /** The running children, each with the signal that stops it. */
-  readonly #running = new Map<Child, "KILL" | "TERM">();
+  readonly #running = new Map<SandboxProcess, "KILL" | "TERM">();
   readonly #ports: ReservedPort[] = [];
 
   async reservePort(): Promise<number> {
@@ -84,11 +84,11 @@ export class Sandbox {
   }
 
   /** Starts a program. Its output overwrites the file `name`.log. */
-  run(name: string, command: readonly string[], signal: "KILL" | "TERM"): Child {
+  run(name: string, command: readonly string[], signal: "KILL" | "TERM"): SandboxProcess {
     mkdirSync(this.directory, { recursive: true, mode: 0o700 });
     const log = openSync(join(this.directory, `${name}.log`), "w");
     try {
-      const child = new Child(GATE, command, log);
+      const child = new SandboxProcess(START_GATE_SCRIPT, command, log);
       if (child.process.pid === undefined) return child;
       this.#running.set(child, signal);
       this.#tellWatchdog(() => child.process.stdin?.end("\n"));

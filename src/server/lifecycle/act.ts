@@ -7,32 +7,32 @@ import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
 import { planPlaceholderDb } from "../../etcd-files/member-directory.ts";
-import { callOnce } from "../../net/probe.ts";
+import { callMemberOnce } from "../../net/probe.ts";
 import type { Conversion, MemberOptions } from "../options.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { ForceMark } from "./facts/force-mark.ts";
-import { markFiles, putAway } from "./facts/own-files.ts";
-import { readLocal } from "./facts/read-local.ts";
+import { writeMembershipMark, setMemberFilesAside } from "./facts/own-files.ts";
+import { readLocalState } from "./facts/read-local.ts";
 import { type Facts, filesOf } from "./model/facts.ts";
 import {
   type BootstrapStep,
   EMPTY_ORIGIN,
   type JoinStep,
-  type Origin,
+  type ClusterOrigin,
   type RejoinStep,
-  automaticOf,
-  heedsClaims,
+  asAutomaticIntent,
+  acceptsClaims,
 } from "./model/intent.ts";
-import type { Order } from "./model/order.ts";
+import type { RecoveryOrder } from "./model/order.ts";
 import { isInUse } from "./model/own-presence.ts";
 import type { PeerName } from "./model/platform.ts";
 import type { Action } from "./model/step.ts";
-import { type StartingMember, firstIdOf } from "./starting-member.ts";
+import { type StartingMember, bootstrapIdOf } from "./starting-member.ts";
 import { bootstrap } from "./steps/bootstrap.ts";
 import { convert } from "./steps/conversion.ts";
 import { announceForce } from "./steps/force-notice.ts";
-import { type Announce, forceByOrder, forceNewCluster } from "./steps/forcing.ts";
-import { foundAlone, recordCluster } from "./steps/founding.ts";
+import { type ForceAnnouncer, forceByOrder, forceNewCluster } from "./steps/forcing.ts";
+import { bootstrapAlone, recordCluster } from "./steps/founding.ts";
 import { join } from "./steps/joining.ts";
 import { saveMark } from "./steps/marking.ts";
 import { type NewServer, checkDisk } from "./steps/new-server.ts";
@@ -45,7 +45,7 @@ const ADMIT_TIMEOUT_MS = 10_000;
 /** The delay before a failed recovery order is retried. It is long because an attempt may read all data. */
 const ORDER_RETRY_MS = 15_000;
 
-export class Actions {
+export class StepRunner {
   readonly #member: StartingMember;
   readonly #options: MemberOptions;
   readonly #receiver: RestoreReceiver;
@@ -58,7 +58,7 @@ export class Actions {
   }
 
   /** Carries out a step. Rejects with RaftKvError, or with UsageError if the flags are wrong. */
-  async take(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
+  async run(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
     const { stop } = this.#options;
     switch (step.kind) {
       case "convert":
@@ -68,15 +68,15 @@ export class Actions {
       case "rejoin":
         return this.#rejoin(step);
       case "apply":
-        return this.#apply(step.clusterId, step.leader);
+        return this.#requestAdmission(step.clusterId, step.leader);
       case "found":
-        return this.#found(step.order, facts);
+        return this.#bootstrapAlone(step.order, facts);
       case "record":
-        return recordCluster(this.#member.server(), automaticOf(facts.intent), facts);
+        return recordCluster(this.#member.server(), asAutomaticIntent(facts.intent), facts);
       case "force":
         return this.#force(step.isCopy, facts);
       case "putAway":
-        return this.#putAway(facts);
+        return this.#setFilesAside(facts);
       case "giveUp":
       case "fence":
       case "refuseOrder":
@@ -89,7 +89,7 @@ export class Actions {
   }
 
   async bootstrap(step: BootstrapStep, stop: AbortSignal, isHeld: () => boolean): Promise<void> {
-    const calls = heedsClaims(this.#options.intent)
+    const calls = acceptsClaims(this.#options.intent)
       ? { handlers: this.#member.callerHandlers(), isHeld }
       : null;
     const calledBy = this.#member.callers.lastCaller;
@@ -112,15 +112,15 @@ export class Actions {
   }
 
   /** Deletes a received backup if its recovery order was withdrawn, or if it was sent to an earlier process. */
-  async dropUnorderedBackup(facts: Facts): Promise<void> {
-    if (facts.survey?.view) await this.#receiver.keepOnly(givenOrder(facts));
+  async dropObsoleteBackup(facts: Facts): Promise<void> {
+    if (facts.survey?.view) await this.#receiver.keepOnly(recoveryOrderText(facts));
   }
 
   async #convert(conversion: Conversion): Promise<void> {
     const { intent, stop, stateDirectory } = this.#options;
     const server = this.#member.server(conversion.serverId);
     if (intent.kind === "manual" && intent.force !== null)
-      await new ForceMark(server.fs, stateDirectory, server.id).repeatRefusal();
+      await new ForceMark(server.fs, stateDirectory, server.id).throwIfRefusedBefore();
     await convert(server, conversion, stop);
     await planPlaceholderDb(server.fs, stateDirectory);
   }
@@ -137,10 +137,11 @@ export class Actions {
     this.#logChoice(id, isVoter || intent.kind === "manual" ? "rejoin" : null);
     await this.#create(id, async (server) => {
       if (intent.kind === "automatic")
-        await markFiles(server, { clusterId, id, standing: isVoter ? "member" : "new" });
+        await writeMembershipMark(server, { clusterId, id, standing: isVoter ? "member" : "new" });
       await rejoin(server, step);
     });
-    if (asksForRestore && intent.kind === "manual") this.#member.process().incidents.restoreUndone("flag");
+    if (asksForRestore && intent.kind === "manual")
+      this.#member.process().incidents.recordIgnoredRestore("flag");
   }
 
   /**
@@ -149,19 +150,19 @@ export class Actions {
    */
   #logChoice(id: MemberId, way: "join" | "rejoin" | null): void {
     const { intent, asksForRestore } = this.#options;
-    if (!heedsClaims(intent)) return;
+    if (!acceptsClaims(intent)) return;
     const { log } = this.#member.process(id);
     if (way !== null) log.warn(`this member has no data, and will ${way} its cluster`, { id });
     if (asksForRestore) log.warn("nothing was restored: the data comes from the running cluster");
   }
 
-  async #apply(clusterId: string, leader: string): Promise<void> {
-    const { name, url: peerUrl } = automaticOf(this.#options.intent).self;
+  async #requestAdmission(clusterId: string, leader: string): Promise<void> {
+    const { name, url: peerUrl } = asAutomaticIntent(this.#options.intent).self;
     const server = this.#member.server();
     await checkDisk(server);
     await fetchSecret(server, leader);
     try {
-      await callOnce(
+      await callMemberOnce(
         server.authenticator.asServer,
         leader,
         "Admit",
@@ -178,32 +179,32 @@ export class Actions {
     server.log.info("the leader has added this member as a learner", { clusterId });
   }
 
-  async #found(order: Order | null, facts: Facts): Promise<void> {
-    const intent = automaticOf(facts.intent);
+  async #bootstrapAlone(order: RecoveryOrder | null, facts: Facts): Promise<void> {
+    const intent = asAutomaticIntent(facts.intent);
     const { backupPath, bump } = intent.origin;
-    const found = (origin: Origin): Promise<void> => {
-      const id = firstIdOf(intent);
+    const found = (origin: ClusterOrigin): Promise<void> => {
+      const id = bootstrapIdOf(intent);
       // `#create` is a callback, so that the current files are set aside only after the backup has been opened.
-      return foundAlone(this.#member.server(id), intent.self, order, origin, (create) =>
+      return bootstrapAlone(this.#member.server(id), intent.self, order, origin, (create) =>
         this.#create(id, create),
       );
     };
     if (order === null) return found(intent.origin);
-    const text = givenOrder(facts);
-    if (order.kind !== "restore") return this.#attempt(text, () => found(EMPTY_ORIGIN));
+    const text = recoveryOrderText(facts);
+    if (order.kind !== "restore") return this.#attemptOrder(text, () => found(EMPTY_ORIGIN));
     if (backupPath === null) await this.#requireBackup(text, intent.self);
     const origin = {
       ...intent.origin,
       backupPath: backupPath ?? this.#receiver.path,
       bump: bump || ADVISED_BUMP,
     };
-    await this.#attempt(text, () => found(origin)).finally(() =>
+    await this.#attemptOrder(text, () => found(origin)).finally(() =>
       this.#receiver.expect("").catch(nullIfExpected),
     );
   }
 
   async #requireBackup(order: string, { address }: PeerName): Promise<void> {
-    this.#repeatFailure(order);
+    this.#throwRecentFailure(order);
     await checkDisk(this.#member.server());
     await this.#receiver.expect(order);
     if (this.#receiver.isComplete) return;
@@ -218,7 +219,8 @@ export class Actions {
     const { intent } = facts;
     const { id, condition } = filesOf(facts);
     const server = this.#member.server(id);
-    const announce: Announce = (former, notice) => announceForce(server, former, notice, heedsClaims(intent));
+    const announce: ForceAnnouncer = (former, notice) =>
+      announceForce(server, former, notice, acceptsClaims(intent));
     const force = async (): Promise<void> => {
       this.#member.beginChange();
       if (condition === "retired")
@@ -231,21 +233,21 @@ export class Actions {
       const mark = new ForceMark(server.fs, server.stateDirectory, id);
       await forceNewCluster(server, mark, bump, server.system.randomId(), announce);
     };
-    return intent.kind === "automatic" ? this.#attempt(givenOrder(facts), force) : force();
+    return intent.kind === "automatic" ? this.#attemptOrder(recoveryOrderText(facts), force) : force();
   }
 
-  async #putAway(facts: Facts): Promise<void> {
+  async #setFilesAside(facts: Facts): Promise<void> {
     const own = filesOf(facts);
     const server = this.#member.server();
-    const { backupPath, archive, bump } = automaticOf(facts.intent).origin;
+    const { backupPath, archive, bump } = asAutomaticIntent(facts.intent).origin;
     // Before a recovery order sets files in use aside, check that the backup which replaces them is readable.
     if (isInUse(own) && backupPath !== null) {
-      await this.#attempt(givenOrder(facts), async () => {
+      await this.#attemptOrder(recoveryOrderText(facts), async () => {
         const backup = await openBackup(server, archive ?? backupPath, bump, this.#options.stop);
         await backup[Symbol.asyncDispose]();
       });
     }
-    const directory = await putAway(server, own);
+    const directory = await setMemberFilesAside(server, own);
     const { clusterId, id, standing } = own;
     server.log.warn("this member has set its files aside, and joins anew", {
       clusterId,
@@ -263,9 +265,9 @@ export class Actions {
     this.#member.beginChange();
     if (intent.kind === "automatic") {
       // Set aside what an interrupted creation has left, because the new files may get another member id.
-      const local = await readLocal(server, intent);
+      const local = await readLocalState(server, intent);
       if ((await listServers(fs, stateDirectory)).length > 0)
-        await putAway(server, local.kind === "files" ? local : null);
+        await setMemberFilesAside(server, local.kind === "files" ? local : null);
       await checkDisk(server);
       if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
     } else if (intent.force !== null) {
@@ -276,8 +278,8 @@ export class Actions {
     if (hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
   }
 
-  async #attempt(order: string, act: () => Promise<void>): Promise<void> {
-    this.#repeatFailure(order);
+  async #attemptOrder(order: string, act: () => Promise<void>): Promise<void> {
+    this.#throwRecentFailure(order);
     try {
       await act();
     } catch (cause) {
@@ -291,13 +293,13 @@ export class Actions {
     }
   }
 
-  #repeatFailure(order: string): void {
+  #throwRecentFailure(order: string): void {
     const failed = this.#failedOrder;
     if (failed?.text === order && this.#options.system.clock.nowMs() < failed.atMs + ORDER_RETRY_MS)
       throw failed.error;
   }
 }
 
-function givenOrder({ intent, survey }: Facts): string {
-  return survey?.view?.order || automaticOf(intent).order;
+function recoveryOrderText({ intent, survey }: Facts): string {
+  return survey?.view?.order || asAutomaticIntent(intent).order;
 }

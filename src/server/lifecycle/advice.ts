@@ -1,24 +1,24 @@
 /** Puts the results of `decide` into words: why a member waits, the one command that ends that, and what the command loses. */
 import { defined, unreachable } from "../../base/assert.ts";
 import { manualArchiveSteps } from "../../health/advice.ts";
-import { type ArchiveSteps, type SurvivingLog, choiceText } from "../../health/archive-choice.ts";
+import { type ArchiveSteps, type SurvivingLog, forceOrRestoreText } from "../../health/archive-choice.ts";
 import { quotedCommand, saveCommand } from "../../health/command-text.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { clustersAmong } from "./model/clusters.ts";
-import { type Facts, type Holder, NOBODY_ASKED, holdersAmong, ownLog } from "./model/facts.ts";
-import { type AutomaticIntent, automaticOf } from "./model/intent.ts";
+import { type Facts, type ReplicaState, EMPTY_SURVEY, replicasAmong, ownLog } from "./model/facts.ts";
+import { type AutomaticIntent, asAutomaticIntent } from "./model/intent.ts";
 import {
   NO_CLUSTER,
   type ForceOrder,
-  type Order,
-  type Target,
+  type RecoveryOrder,
+  type OrderTarget,
   orderText,
   parseOrder,
 } from "./model/order.ts";
-import { isFromElsewhere } from "./model/own-presence.ts";
+import { isFromOtherInstallation } from "./model/own-presence.ts";
 import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
-import { LEADERLESS_MS, PARTITION_MS, isSilent } from "./model/verdict.ts";
+import { LEADERLESS_MS, PARTITION_MS, hasUnknownFiles } from "./model/verdict.ts";
 
 /** Explains why the member waits, and what to do. `failure` is the error from opening the files; null if that was not tried. */
 export function waitingText(
@@ -28,7 +28,7 @@ export function waitingText(
   failure: Error | null,
 ): string {
   const { local, recalled } = facts;
-  const { view, peers, wanted, failure: lookupFailure } = facts.survey ?? NOBODY_ASKED;
+  const { view, peers, wanted, failure: lookupFailure } = facts.survey ?? EMPTY_SURVEY;
   const own = local.kind === "files" ? local : null;
   const running = clustersAmong(peers)
     .map(({ clusterId }) => clusterId)
@@ -58,7 +58,7 @@ export function waitingText(
         `unless it has had this member. Only for a new cluster without data, start ${namesOf(wanted) || "its first members"}`
       );
     case "earlierCluster": {
-      const how = restoreText(automaticOf(facts.intent), view, { clusterId: NO_CLUSTER, term: null });
+      const how = restoreText(asAutomaticIntent(facts.intent), view, { clusterId: NO_CLUSTER, term: null });
       const noEffect = advice === null ? "" : noEffectText(advice, facts);
       return `${noEffect || "there has been a cluster here before."} ${how}`;
     }
@@ -124,16 +124,16 @@ export function noEffectText({ order, objection }: Advice, { survey, local }: Fa
 
 function remedyText(advice: Advice, facts: Facts): string {
   const { remedy, order } = advice;
-  const intent = automaticOf(facts.intent);
+  const intent = asAutomaticIntent(facts.intent);
   const view = facts.survey?.view ?? null;
   const rollout = rolloutText(facts);
   if (rollout !== "" && (remedy === null || remedy.kind === "force")) return rollout;
   switch (remedy?.kind) {
     case undefined:
-      return silenceText(advice);
+      return unreachableMembersText(advice);
     case "awaitMember":
       if (view?.archive?.length && parseOrder(order)?.kind === "restore")
-        return `The order ${order} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${howToSend(intent, view, order)}.`;
+        return `The order ${order} is being carried out by ${remedy.name}. Unless you gave it as a Helm value, ${sendBackupInstructions(intent, view, order)}.`;
       return `The order ${order} is being carried out by ${remedy.name}, which must be started with it: see its log.`;
     case "removeOrder":
       return "Start the survivor with the same order. Only if it has never carried the order out, or is lost for good, remove the order from all members: they then go on with their files.";
@@ -143,13 +143,13 @@ function remedyText(advice: Advice, facts: Facts): string {
         "Otherwise stop all members of that cluster, move their files away, and start them again: this member then prints an order."
       );
     case "scale":
-      return `The wanted size leaves voters out. Run ${kubectl(intent.self, `scale statefulset ${setOf(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
+      return `The wanted size leaves voters out. Run ${kubectl(intent.self, `scale statefulset ${statefulSetName(intent)}`, `--replicas=${remedy.size}`)}, which loses nothing.`;
     case "force": {
-      const force = `${howToOrder(intent, view, remedy)} to go on with`;
-      if (facts.local.kind === "files" && isFromElsewhere(intent, facts.local))
-        return `${silenceText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
+      const force = `${recoveryOrderInstructions(intent, view, remedy)} to go on with`;
+      if (facts.local.kind === "files" && isFromOtherInstallation(intent, facts.local))
+        return `${unreachableMembersText(advice)} To make the copies a cluster of their own, ${force} the files of ${remedy.survivor}. That keeps its keys without their history. First give the backup agent an archive that the original does not use.`.trim();
       return (
-        `${silenceText(advice)} Bringing the other members back with their files loses nothing. ` +
+        `${unreachableMembersText(advice)} Bringing the other members back with their files loses nothing. ` +
         `If their files are lost for good, ${force} those of ${remedy.survivor}. ` +
         "That loses the history, and the acknowledged writes that only the others had. " +
         forceChoiceText(intent, view, advice, remedy)
@@ -166,8 +166,8 @@ function remedyText(advice: Advice, facts: Facts): string {
  * ones; otherwise "".
  */
 function rolloutText({ intent, survey }: Facts): string {
-  const { self } = automaticOf(intent);
-  const { view, wanted, peers } = survey ?? NOBODY_ASKED;
+  const { self } = asAutomaticIntent(intent);
+  const { view, wanted, peers } = survey ?? EMPTY_SURVEY;
   const outdated = view?.outdated ?? [];
   const silent = new Set(peers.filter(({ kind }) => kind === "silent").map(({ address }) => address));
   const stuck = wanted.filter(({ name, address }) => outdated.includes(name) && silent.has(address));
@@ -176,11 +176,11 @@ function rolloutText({ intent, survey }: Facts): string {
   return `Pods with earlier settings do not answer, and Kubernetes does not replace them while no pod is ready. Run ${command}, which keeps their volume claims.`;
 }
 
-function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {
-  const silent = members.filter(isSilent);
+function unreachableMembersText({ members, mayServeElsewhere, remedy }: Advice): string {
+  const silent = members.filter(hasUnknownFiles);
   if (silent.length === 0) return "";
   const noAnswer = `There is no answer from ${namesOf(silent)}`;
-  if (holdersAmong(members).length === 0)
+  if (replicasAmong(members).length === 0)
     return `${noAnswer}. Start them, with empty volumes if their files are lost.`;
   if (!mayServeElsewhere) return `${noAnswer}, which may still be running.`;
   const later =
@@ -200,14 +200,14 @@ function silenceText({ members, mayServeElsewhere, remedy }: Advice): string {
 export function manualChoiceText({ local, leaderlessMs }: Facts): string {
   const own = ownLog(local);
   if (!own?.archives?.length || leaderlessMs < LEADERLESS_MS) return "";
-  const choice = choiceText(survivingLog("this member", own), own.archives, (location) => ({
+  const choice = forceOrRestoreText(survivingLog("this member", own), own.archives, (location) => ({
     ...manualArchiveSteps(location, null),
     restore: 'follow "raftkv check"',
   }));
   return `cluster ${own.clusterId} has no leader. Run "raftkv check" before you force a new one. ${choice}`;
 }
 
-function survivingLog(name: string, { last, commitIndex = 0 }: Holder): SurvivingLog {
+function survivingLog(name: string, { last, commitIndex = 0 }: ReplicaState): SurvivingLog {
   return { name, lastIndex: last.index, commitIndex };
 }
 
@@ -217,7 +217,7 @@ function forceChoiceText(
   { members }: Advice,
   order: ForceOrder,
 ): string {
-  const holders = holdersAmong(members);
+  const holders = replicasAmong(members);
   const survivor = defined(
     holders.find(({ name }) => name === order.survivor),
     "the survivor has files",
@@ -239,67 +239,79 @@ function forceChoiceText(
     const save = kubectl(intent.self, `exec ${survivor.name}`, "--", "raftkv", "snapshot", "save", "-");
     const volumes = holders.map(({ name }) => `pvc/data-${name} pod/${name}`).join(" ");
     return {
-      status: atAgent(intent, "exec", "backup", "status", ...archive, "--json"),
+      status: backupAgentCommand(intent, "exec", "backup", "status", ...archive, "--json"),
       restore:
-        `check it with ${atAgent(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
+        `check it with ${backupAgentCommand(intent, "exec", "backup", "verify", ...archive)}, save the output of ${save} to a file, ` +
         `and run ${kubectl(intent.self, `delete ${volumes}`, "--ignore-not-found")}. When all pods run, they log the commands for the restore`,
     };
   };
-  return choiceText(
+  return forceOrRestoreText(
     survivingLog(survivor.name, survivor),
     reports.length > 0 ? reports : unreported,
     stepsFor,
   );
 }
 
-function allLostText(intent: AutomaticIntent, view: PlatformView | null, target: Target): string {
+function allLostText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
   const how = restoreText(intent, view, target);
   if (view === null) return `No member has usable files. ${how}`;
-  const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${setOf(intent)}-cluster`)}.`;
+  const anew = ` To restore the source of ${view.order} instead, run ${kubectl(intent.self, `delete configmap ${statefulSetName(intent)}-cluster`)}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
     `Go on only if they are lost for good. ${how}${view.order === `${NO_CLUSTER}:restore` ? anew : ""}`
   );
 }
 
-function restoreText(intent: AutomaticIntent, view: PlatformView | null, target: Target): string {
-  const order: Order = { ...target, kind: "restore" };
-  const how = howToOrder(intent, view, order);
+function restoreText(intent: AutomaticIntent, view: PlatformView | null, target: OrderTarget): string {
+  const order: RecoveryOrder = { ...target, kind: "restore" };
+  const how = recoveryOrderInstructions(intent, view, order);
   const empty = "With :empty in place of :restore, the cluster begins without any data.";
   if (view === null) return `If you have a backup, ${how} and --restore FILE. ${empty}`;
   if (view.archive?.length === 0)
     return (
-      `This installation has no backup. To begin without any data, ${howToOrder(intent, view, { ...target, kind: "empty" })}. ` +
+      `This installation has no backup. To begin without any data, ${recoveryOrderInstructions(intent, view, { ...target, kind: "empty" })}. ` +
       'For a snapshot of your own, see "A lost majority, or all volumes" in the manual.'
     );
   const condition = view.archive ? "To restore the backup" : "If a backup agent has written an ARCHIVE";
-  return `${condition}, ${how}. Then ${howToSend(intent, view, orderText(order))}. That loses the history, and the writes after the backup. ${empty}`;
+  return `${condition}, ${how}. Then ${sendBackupInstructions(intent, view, orderText(order))}. That loses the history, and the writes after the backup. ${empty}`;
 }
 
-function howToSend(intent: AutomaticIntent, { archive = ["ARCHIVE"] }: PlatformView, order: string): string {
+function sendBackupInstructions(
+  intent: AutomaticIntent,
+  { archive = ["ARCHIVE"] }: PlatformView,
+  order: string,
+): string {
   const { address } = intent.peers.at(0) ?? intent.self;
   const flags = [`--to=${address}`, `--order=${order}`, "--tls=/run/raftkv-tls"];
-  return `keep ${atAgent(intent, "exec -it", "snapshot", "restore", ...archive, ...flags)} running until the pods are ready`;
+  return `keep ${backupAgentCommand(intent, "exec -it", "snapshot", "restore", ...archive, ...flags)} running until the pods are ready`;
 }
 
 /**
  * Explains how to give a recovery order. Uses kubectl on Kubernetes, because a pod cannot know the Helm command of its
  * installation.
  */
-function howToOrder(intent: AutomaticIntent, view: PlatformView | null, order: Order): string {
+function recoveryOrderInstructions(
+  intent: AutomaticIntent,
+  view: PlatformView | null,
+  order: RecoveryOrder,
+): string {
   if (view === null) {
     const leftOver =
       order.kind === "force" && intent.origin.backupPath !== null ? " and without --restore" : "";
     return `start the members with ${quotedCommand("--replace-cluster", orderText(order))}${leftOver}`;
   }
-  return `run ${kubectl(intent.self, `annotate statefulset ${setOf(intent)}`, "--overwrite", `raftkv/recover=${orderText(order)}`)}`;
+  return `run ${kubectl(intent.self, `annotate statefulset ${statefulSetName(intent)}`, "--overwrite", `raftkv/recover=${orderText(order)}`)}`;
 }
 
-function atAgent(intent: AutomaticIntent, exec: "exec" | "exec -it", ...args: readonly string[]): string {
-  return kubectl(intent.self, `${exec} ${setOf(intent)}-backup-0`, "--", "raftkv", ...args);
+function backupAgentCommand(
+  intent: AutomaticIntent,
+  exec: "exec" | "exec -it",
+  ...args: readonly string[]
+): string {
+  return kubectl(intent.self, `${exec} ${statefulSetName(intent)}-backup-0`, "--", "raftkv", ...args);
 }
 
-function setOf({ self }: AutomaticIntent): string {
+function statefulSetName({ self }: AutomaticIntent): string {
   return self.name.replace(/-?\d+$/, "");
 }
 

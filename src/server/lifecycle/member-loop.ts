@@ -9,17 +9,17 @@ import { pause } from "../../base/clock.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { type MemberFiles, openFiles } from "../files.ts";
-import type { MemberOptions, ServerProcess } from "../options.ts";
-import { recallAddresses } from "../peer-hint.ts";
-import { type RunningServer, startServer } from "../server.ts";
-import { Actions } from "./act.ts";
+import type { MemberOptions, MemberProcess } from "../options.ts";
+import { loadSavedAddresses } from "../peer-hint.ts";
+import { type ServingMember, startServer } from "../server.ts";
+import { StepRunner } from "./act.ts";
 import { leaderlessText, noEffectText, waitingText } from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
-import { finishPuttingAway } from "./facts/own-files.ts";
-import { examineLog, readLocal } from "./facts/read-local.ts";
-import { type Facts, type NoFiles, type OwnFiles, type Presence, filesOf } from "./model/facts.ts";
-import { type BootstrapStep, type ManualIntent, heedsClaims } from "./model/intent.ts";
-import { UNTOLD, presenceWhileWaiting } from "./model/own-presence.ts";
+import { finishSettingAside } from "./facts/own-files.ts";
+import { examineLog, readLocalState } from "./facts/read-local.ts";
+import { type Facts, type NoFiles, type OwnFiles, type PeerState, filesOf } from "./model/facts.ts";
+import { type BootstrapStep, type ManualIntent, acceptsClaims } from "./model/intent.ts";
+import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-presence.ts";
 import type { Action, ServeStep, WaitStep } from "./model/step.ts";
 import { withNextStep } from "./next-step.ts";
 import { RepeatingLog } from "./repeating-log.ts";
@@ -39,7 +39,7 @@ const RESTART_MS = 30_000;
  * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
  * and NeedsRebuildError if the process must start again. With a manual intent, it also rejects with the reason why the member cannot start.
  */
-export async function startMember(options: MemberOptions): Promise<RunningServer> {
+export async function startMember(options: MemberOptions): Promise<ServingMember> {
   const member = new StartingMember(options);
   try {
     return await new MemberLoop(member).run();
@@ -55,9 +55,9 @@ class MemberLoop {
   readonly #member: StartingMember;
   readonly #options: MemberOptions;
   readonly #observer: Observer;
-  readonly #actions: Actions;
+  readonly #actions: StepRunner;
   readonly #log: RepeatingLog;
-  /** What this process has learned about its files beyond what `readLocal` reports. */
+  /** What this process has learned about its files beyond what `readLocalState` reports. */
   #findings: Partial<Pick<OwnFiles, "log" | "condition" | "standing">> = {};
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
   #hasEtcdFiles: boolean;
@@ -68,17 +68,17 @@ class MemberLoop {
     this.#member = member;
     this.#options = options;
     this.#observer = new Observer(options, () => member.process(), member.callers);
-    this.#actions = new Actions(member);
+    this.#actions = new StepRunner(member);
     this.#log = new RepeatingLog(options.system.createLogger("server"), options.system.clock);
     this.#hasEtcdFiles = options.conversion !== null;
   }
 
-  async run(): Promise<RunningServer> {
+  async run(): Promise<ServingMember> {
     while (!this.#options.stop.aborted) {
       let decision: Decision | null = null;
       try {
         decision = await this.#decide();
-        const running = this.#options.stop.aborted ? null : await this.#take(decision);
+        const running = this.#options.stop.aborted ? null : await this.#runStep(decision);
         if (running !== null) return running;
       } catch (error) {
         await this.#afterFailure(decision, expectedError(error));
@@ -92,7 +92,7 @@ class MemberLoop {
     const local = await this.#readLocal();
     const { intent } = this.#options;
     if (local.kind === "files" && !this.#hasReviewedFlags) {
-      await recallAddresses(this.#member.process(local.id));
+      await loadSavedAddresses(this.#member.process(local.id));
       if (intent.kind === "manual") await reviewFlags(this.#member.server(local.id), intent, local);
     }
     this.#hasReviewedFlags = true;
@@ -104,15 +104,15 @@ class MemberLoop {
   async #readLocal(): Promise<NoFiles | OwnFiles> {
     const { intent, system, stateDirectory } = this.#options;
     const place = { fs: system.fileSystem(), stateDirectory };
-    if (intent.kind === "automatic") await finishPuttingAway(place);
-    const local = await readLocal(place, intent);
+    if (intent.kind === "automatic") await finishSettingAside(place);
+    const local = await readLocalState(place, intent);
     return local.kind === "files" ? { ...local, ...this.#findings } : local;
   }
 
   /** Carries out a decision. Resolves to the running server if the member now serves, and to null otherwise. */
-  async #take({ step, facts }: Decision): Promise<RunningServer | null> {
+  async #runStep({ step, facts }: Decision): Promise<ServingMember | null> {
     assert(step.kind !== "survey", "the observer takes the surveys");
-    await this.#actions.dropUnorderedBackup(facts);
+    await this.#actions.dropObsoleteBackup(facts);
     if (step.kind === "serve") return this.#serve(filesOf(facts), step, facts);
     if (step.kind === "wait") await this.#wait(step, facts);
     else if (step.kind === "examine") await this.#examine(filesOf(facts));
@@ -122,7 +122,7 @@ class MemberLoop {
   }
 
   async #act(step: Exclude<Action, BootstrapStep>, facts: Facts): Promise<void> {
-    await this.#actions.take(step, facts);
+    await this.#actions.run(step, facts);
     if (step.kind === "convert") this.#hasEtcdFiles = false;
     // Keep the new membership status in memory too, because a full disk may have failed to store it.
     if (step.kind === "giveUp") this.#findings = { standing: step.standing };
@@ -140,12 +140,12 @@ class MemberLoop {
     const why = waitingText(step, facts, this.#options.stateDirectory, this.#failedStart?.error ?? null);
     const isShort = step.obstacle === "listening" || step.obstacle === "searching";
     this.#member.suppliesFiles = step.obstacle === "namedAsLost";
-    await this.#answerAs(presenceWhileWaiting(facts, step), why);
+    await this.#answerAs(peerStateWhileWaiting(facts, step), why);
     if (!isShort) this.#log.warn(`this member waits: ${why}`);
     await pause(this.#options.system.clock, isShort ? SHORT_RETRY_MS : RETRY_MS);
   }
 
-  async #answerAs(presence: Presence, why?: string): Promise<void> {
+  async #answerAs(presence: PeerState, why?: string): Promise<void> {
     await this.#member.answerAs(presence, this.#actions.handlers(), why);
     this.#observer.beginWaiting();
   }
@@ -156,7 +156,7 @@ class MemberLoop {
     let weighedCalls = callers.count;
     const isStillChosen = async (): Promise<boolean> => {
       const { count } = callers;
-      if (!heedsClaims(facts.intent)) return true;
+      if (!acceptsClaims(facts.intent)) return true;
       if ((await this.#observer.decide(facts.local)).step.kind !== "bootstrap") return false;
       weighedCalls = count;
       return true;
@@ -166,7 +166,7 @@ class MemberLoop {
     );
   }
 
-  async #serve(local: OwnFiles, step: ServeStep, facts: Facts): Promise<RunningServer | null> {
+  async #serve(local: OwnFiles, step: ServeStep, facts: Facts): Promise<ServingMember | null> {
     const { clock } = this.#options.system;
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
@@ -190,7 +190,7 @@ class MemberLoop {
   }
 
   /** Opens the files. Resolves to null if `decide` chooses another step while a repair waits for peers. */
-  #openFiles(process: ServerProcess, local: OwnFiles): Promise<MemberFiles | null> {
+  #openFiles(process: MemberProcess, local: OwnFiles): Promise<MemberFiles | null> {
     let repairing: OwnFiles | null = null;
     const isStillChosen = async (): Promise<boolean> => {
       if (repairing === null || this.#options.intent.kind === "manual") return true;
@@ -252,7 +252,7 @@ class MemberLoop {
     const local = await this.#readLocal().catch(nullIfExpected);
     const why = withoutAdvice(advised);
     await this.#answerAs(
-      decision && local ? presenceWhileWaiting({ ...decision.facts, local }, null) : UNTOLD,
+      decision && local ? peerStateWhileWaiting({ ...decision.facts, local }, null) : UNKNOWN_PEER_STATE,
       why,
     );
     this.#log.warn(intent.kind === "manual" ? `waiting to rejoin: ${why}` : `this member waits: ${why}`);

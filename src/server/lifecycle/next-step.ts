@@ -1,15 +1,15 @@
 /** Tells the operator of a member that cannot serve what to do. That depends on the other members, so they are asked first. */
 import { resolve } from "node:path";
-import { isDamage, nullIfExpected } from "../../base/errors.ts";
+import { isCorruptionError, nullIfExpected } from "../../base/errors.ts";
 import {
   discardAdvice,
   majorityAdvice,
   replacementAdvice,
   salvageAdvice,
-  type Situation,
+  type AdviceContext,
 } from "../../health/advice.ts";
 import { quotedCommand, saveCommand, type CallFlags } from "../../health/command-text.ts";
-import { ofMeantCluster } from "../../net/meant-cluster.ts";
+import { targetClusterStatuses } from "../../net/meant-cluster.ts";
 import { withNames } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -18,26 +18,26 @@ import { LeftBehindError, NoFilesError } from "../../engine/storage/refusal.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import type { ServerProcess } from "../options.ts";
+import type { MemberProcess } from "../options.ts";
 import { PeerHint } from "../peer-hint.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { formatAddress } from "../../base/config/peers.ts";
-import { type Surveyor, takeSurvey } from "./facts/survey.ts";
+import { type SurveyDependencies, takeSurvey } from "./facts/survey.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const NO_ANSWER =
   'No other member answers. If one runs, "raftkv check" with its address prints the next command. If none has its files, restore a backup';
 
 /** Resolves to the cluster that runs at `contacts`, without member `id`; to null if none answers. */
-export async function askSituation(
-  surveyor: Surveyor,
+export async function surveyRunningCluster(
+  surveyor: SurveyDependencies,
   contacts: readonly string[],
   id: MemberId,
-): Promise<Situation | null> {
+): Promise<AdviceContext | null> {
   const query = { contacts, clusterId: "", ownId: null, timeoutMs: STATUS_TIMEOUT_MS };
   const answers = await takeSurvey(surveyor, { ...query, asks: "status" });
   const created = answers.flatMap(({ status }) => (status?.clusterId ? status : []));
-  const [latest] = (ofMeantCluster(created, contacts) ?? created)
+  const [latest] = (targetClusterStatuses(created, contacts) ?? created)
     .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (latest === undefined) return null;
@@ -69,7 +69,7 @@ function flagsFor(address: string, { tls }: Dialer): CallFlags {
 }
 
 /** Returns the operator's next step for member `id`, which has no files. */
-export function noFilesAdvice(situation: Situation | null, id: MemberId): string {
+export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): string {
   const member = situation?.members.find((each) => each.id === id);
   if (situation === null || member === undefined) return NO_ANSWER;
   const replacement = replacementAdvice(situation, member);
@@ -80,7 +80,7 @@ export function noFilesAdvice(situation: Situation | null, id: MemberId): string
 
 /** Resolves to the message of the error that keeps a member from serving, with the next step. `known` are members that it has had. */
 export async function withNextStep(
-  server: ServerProcess,
+  server: MemberProcess,
   error: Error,
   known: Configuration = [],
 ): Promise<string> {
@@ -88,7 +88,7 @@ export async function withNextStep(
   return step === null ? error.message : `${error.message.replace(/\.$/, "")}. ${step}`;
 }
 
-async function nextStep(server: ServerProcess, error: unknown, known: Configuration): Promise<string | null> {
+async function nextStep(server: MemberProcess, error: unknown, known: Configuration): Promise<string | null> {
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
   if (error instanceof NoFilesError) {
@@ -96,19 +96,19 @@ async function nextStep(server: ServerProcess, error: unknown, known: Configurat
     return situation === null && mayBeNew(server) ? firstStartAdvice(id) : noFilesAdvice(situation, id);
   }
   if (error instanceof LeftBehindError)
-    return `${await savingAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
+    return `${await backupAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
     const situation = await situationOf(server, known);
     const discard = situation === null ? NO_ANSWER : discardAdvice(situation, id);
-    return error instanceof OtherHistoryError ? `${await savingAdvice(server)} ${discard}` : discard;
+    return error instanceof OtherHistoryError ? `${await backupAdvice(server)} ${discard}` : discard;
   }
   const { stateFile } = serverFiles(stateDirectory, id);
-  if (!isDamage(error) || !server.system.fileSystem().exists(stateFile)) return null;
+  if (!isCorruptionError(error) || !server.system.fileSystem().exists(stateFile)) return null;
   return salvageAdvice(stateFile);
 }
 
 /** Returns whether neither its flags nor a frontend's record tie the server to a cluster. */
-function mayBeNew({ options: { intent, stateDirectory }, system }: ServerProcess): boolean {
+function mayBeNew({ options: { intent, stateDirectory }, system }: MemberProcess): boolean {
   return (
     intent.kind === "manual" &&
     intent.creation === null &&
@@ -128,7 +128,7 @@ function firstStartAdvice(id: MemberId): string {
  * Returns the commands that back up this member's data. A shared directory is split first, or `snapshot save` might
  * pick another member.
  */
-async function savingAdvice({ options: { id, stateDirectory }, system }: ServerProcess): Promise<string> {
+async function backupAdvice({ options: { id, stateDirectory }, system }: MemberProcess): Promise<string> {
   if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
     return `First run ${saveCommand(stateDirectory)}.`;
   const { stateFile, directory } = serverFiles(stateDirectory, id);
@@ -136,7 +136,7 @@ async function savingAdvice({ options: { id, stateDirectory }, system }: ServerP
   return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${saveCommand(aside)}.`;
 }
 
-async function situationOf(server: ServerProcess, known: Configuration): Promise<Situation | null> {
+async function situationOf(server: MemberProcess, known: Configuration): Promise<AdviceContext | null> {
   const { id, stateDirectory, contacts, config } = server.options;
   const fs = server.system.fileSystem();
   const identities = (await readIdentities(fs, stateDirectory).catch(nullIfExpected)) ?? [];
@@ -145,7 +145,7 @@ async function situationOf(server: ServerProcess, known: Configuration): Promise
   const listed = [...known, ...identities.flatMap(({ members }) => members)]
     .filter((member) => member.id !== id)
     .map((member) => server.addresses.reached(member));
-  const situation = await askSituation(server, [...new Set([...contacts, ...listed, ...hinted])], id);
+  const situation = await surveyRunningCluster(server, [...new Set([...contacts, ...listed, ...hinted])], id);
   if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
   // cluster.json shows that a frontend supervises these members, so the suggested commands go to it.
   const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });

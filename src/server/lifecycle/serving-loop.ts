@@ -9,7 +9,7 @@ import { nextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { Resizer } from "../membership/resizer.ts";
-import type { ServerProcess } from "../options.ts";
+import type { MemberProcess } from "../options.ts";
 import type { MemberSupervision, ServingParts } from "../server.ts";
 import {
   adviceText,
@@ -20,18 +20,18 @@ import {
   waitingText,
 } from "./advice.ts";
 import { type Decision, Observer } from "./facts/observer.ts";
-import type { Place } from "./facts/own-files.ts";
-import { type SurveyAnswer, holderOf } from "./facts/survey.ts";
+import type { StateLocation } from "./facts/own-files.ts";
+import { type SurveyAnswer, replicaStateOf } from "./facts/survey.ts";
 import {
   type Facts,
-  type Holder,
-  NOBODY_ASKED,
+  type ReplicaState,
+  EMPTY_SURVEY,
   type OwnFiles,
-  type Survey,
+  type PeerSurvey,
   isLeading,
   isOnlyVoter,
 } from "./model/facts.ts";
-import { isFromElsewhere, isInUse } from "./model/own-presence.ts";
+import { isFromOtherInstallation, isInUse } from "./model/own-presence.ts";
 import type { ServeStep } from "./model/step.ts";
 import { RepeatingLog } from "./repeating-log.ts";
 import { saveMark } from "./steps/marking.ts";
@@ -43,13 +43,13 @@ const STATUS_TIMEOUT_MS = 1000;
  * The maximum age of the cached platform state, because a watch can fail silently. The leader must see a scale-down
  * within the 20 s for which departing members wait.
  */
-const LEADER_VIEW_MS = 10_000;
-const FOLLOWER_VIEW_MS = 60_000;
+const LEADER_MAX_VIEW_AGE_MS = 10_000;
+const FOLLOWER_MAX_VIEW_AGE_MS = 60_000;
 
 export class ServingLoop implements MemberSupervision {
-  readonly #server: ServerProcess;
+  readonly #server: MemberProcess;
   readonly #node: Node;
-  readonly #place: Place;
+  readonly #location: StateLocation;
   readonly #observer: Observer;
   /** Adapts the membership to the desired size; null without --auto-join. */
   readonly #resizer: Resizer | null;
@@ -57,14 +57,14 @@ export class ServingLoop implements MemberSupervision {
   #local: OwnFiles;
   #surveyAtMs = -Infinity;
 
-  constructor(server: ServerProcess, local: OwnFiles, { files, node, members }: ServingParts) {
+  constructor(server: MemberProcess, local: OwnFiles, { files, node, members }: ServingParts) {
     const { options, callers, incidents } = server;
     const { intent, stateDirectory } = options;
     // Take the identity from the opened files, because a repair may have recovered fields that `local` lacks.
     const { clusterId, formerClusters = [], yieldsToClaims = false } = files.identity;
     this.#server = server;
     this.#node = node;
-    this.#place = { fs: files.fs, stateDirectory };
+    this.#location = { fs: files.fs, stateDirectory };
     this.#local = {
       ...local,
       clusterId,
@@ -76,7 +76,9 @@ export class ServingLoop implements MemberSupervision {
     callers.takeClaim();
     this.#observer = new Observer(options, () => server, callers);
     this.#resizer =
-      intent.kind === "manual" ? null : new Resizer(server, intent, this.#place, this.#local, node, members);
+      intent.kind === "manual"
+        ? null
+        : new Resizer(server, intent, this.#location, this.#local, node, members);
     this.#log = new RepeatingLog(server.log, server.system.clock);
     incidents.refusedOrder = local.refusedOrder;
     if (intent.kind === "automatic") incidents.recoveryAdvice = "";
@@ -89,13 +91,14 @@ export class ServingLoop implements MemberSupervision {
   async prepare(): Promise<void> {
     const { options, system, log } = this.#server;
     if (options.intent.kind === "manual") return;
-    if (!isOnlyVoter(this.#holder()) && !isFromElsewhere(options.intent, this.#present())) return;
+    if (!isOnlyVoter(this.#replicaState()) && !isFromOtherInstallation(options.intent, this.#currentFiles()))
+      return;
     this.#observer.beginWaiting();
     for (; !options.stop.aborted; await pause(system.clock, POLL_MS)) {
-      const decision = await this.#observer.decide(this.#present());
+      const decision = await this.#observer.decide(this.#currentFiles());
       const { step, facts } = decision;
       if (step.kind === "wait" && step.obstacle === "noPlatform") continue;
-      const why = await this.#take(decision);
+      const why = await this.#runStep(decision);
       if (why !== null)
         throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to rejoin");
       if (options.intent.platform !== null && facts.survey?.view === null)
@@ -110,7 +113,7 @@ export class ServingLoop implements MemberSupervision {
     for (; !stop.aborted; await nextPoll(this.#server.system.clock, this.#resizer?.pollMs ?? POLL_MS)) {
       const survey = await this.#survey();
       if (stop.aborted) break;
-      const why = await this.#take(this.#observer.decideWith(this.#present(), survey));
+      const why = await this.#runStep(this.#observer.decideWith(this.#currentFiles(), survey));
       if (why !== null) return why;
       await this.#resizer?.update(survey).catch(nullIfExpected);
     }
@@ -121,10 +124,10 @@ export class ServingLoop implements MemberSupervision {
     await this.#resizer?.stayForRemoval(drain, () => !isInUse(this.#local));
   }
 
-  async #survey(): Promise<Survey> {
+  async #survey(): Promise<PeerSurvey> {
     const { intent, contacts } = this.#server.options;
     const { clock } = this.#server.system;
-    const own = this.#holder();
+    const own = this.#replicaState();
     const isForced = this.#local.formerClusters.length > 0;
     // Also ask addresses outside the membership, where a rival cluster or the origin of an old copy would run.
     const looksFurther = isForced || (intent.kind === "automatic" && isOnlyVoter(own));
@@ -134,14 +137,14 @@ export class ServingLoop implements MemberSupervision {
     const hasPlatform = intent.kind === "automatic" && intent.platform !== null;
     const wanted =
       hasPlatform || searches || (asksPeers && looksFurther)
-        ? await this.#observer.askWanted({ maxAgeMs: maxViewAgeMs(own) })
-        : NOBODY_ASKED;
-    if (!asksPeers) return { ...NOBODY_ASKED, ...wanted };
+        ? await this.#observer.readDesiredMembers({ maxAgeMs: maxViewAgeMs(own) })
+        : EMPTY_SURVEY;
+    if (!asksPeers) return { ...EMPTY_SURVEY, ...wanted };
     this.#surveyAtMs = clock.nowMs() + LEADER_SURVEY_MS;
-    const onAnswer = (answer: SurveyAnswer): boolean => this.#answered(answer);
-    if (searches) return this.#observer.survey(this.#present(), wanted, { onAnswer });
+    const onAnswer = (answer: SurveyAnswer): boolean => this.#handleAnswer(answer);
+    if (searches) return this.#observer.survey(this.#currentFiles(), wanted, { onAnswer });
     const further = intent.kind === "manual" ? contacts : wanted.wanted.map(({ address }) => address);
-    return this.#observer.survey(this.#present(), wanted, {
+    return this.#observer.survey(this.#currentFiles(), wanted, {
       contacts: looksFurther ? further : [],
       asks: "status",
       timeoutMs: STATUS_TIMEOUT_MS,
@@ -153,7 +156,7 @@ export class ServingLoop implements MemberSupervision {
    * Sends a Claim if a different server answers at a member's address (facts/callers.ts). Returns whether its cluster
    * has replaced this one.
    */
-  #answered(answer: SurveyAnswer): boolean {
+  #handleAnswer(answer: SurveyAnswer): boolean {
     const { clusterId } = this.#local;
     if (answer.kind === "holder" && answer.formerClusters.includes(clusterId)) return true;
     const { configuration } = this.#node.status();
@@ -172,7 +175,7 @@ export class ServingLoop implements MemberSupervision {
    * Carries out a decision. Resolves to why the process must start again; null if it need not. Rejects if a member with
    * a manual intent must end.
    */
-  async #take({ step, facts }: Decision): Promise<string | null> {
+  async #runStep({ step, facts }: Decision): Promise<string | null> {
     const { gate, options, incidents } = this.#server;
     switch (step.kind) {
       case "serve":
@@ -181,7 +184,7 @@ export class ServingLoop implements MemberSupervision {
       case "refuseOrder":
         if (step.needsRead && (await this.#node.read()).kind !== "ready") return null;
         if (
-          (await saveMark(this.#place, step, facts).catch(nullIfExpected)) === null ||
+          (await saveMark(this.#location, step, facts).catch(nullIfExpected)) === null ||
           facts.survey?.view?.record
         )
           return null;
@@ -192,13 +195,13 @@ export class ServingLoop implements MemberSupervision {
         const why = givenUpText(step.standing, this.#local.clusterId);
         gate.close(why);
         this.#local = { ...this.#local, standing: step.standing };
-        await saveMark(this.#place, step, facts);
+        await saveMark(this.#location, step, facts);
         return why;
       }
       case "fence": {
         gate.close("this member gives way to another cluster");
         const error = defined(
-          (await saveMark(this.#place, step, facts).catch(expectedError)) ?? null,
+          (await saveMark(this.#location, step, facts).catch(expectedError)) ?? null,
           "a fence has a reason",
         );
         if (options.intent.kind === "manual") throw error;
@@ -217,7 +220,7 @@ export class ServingLoop implements MemberSupervision {
 
   #report({ advice, rival }: ServeStep, facts: Facts): void {
     const { incidents, options } = this.#server;
-    if (rival !== null) incidents.foundRival(rival.clusterId, rival.members);
+    if (rival !== null) incidents.recordRival(rival.clusterId, rival.members);
     if (options.intent.kind === "manual") return this.#log.warn(manualChoiceText(facts));
     const hasLeader = this.#node.status().leaderId !== null;
     incidents.recoveryAdvice = advice === null || hasLeader ? "" : adviceText(advice, facts);
@@ -226,14 +229,14 @@ export class ServingLoop implements MemberSupervision {
     else this.#log.warn(leaderlessText(advice, facts));
   }
 
-  #present(): OwnFiles {
-    return { ...this.#local, log: this.#holder() };
+  #currentFiles(): OwnFiles {
+    return { ...this.#local, log: this.#replicaState() };
   }
 
-  #holder(): Holder {
+  #replicaState(): ReplicaState {
     const { id, role, currentTerm, leaderId, lastLogIndex, abstains, configuration, configurationIndex } =
       this.#node.status();
-    return holderOf({
+    return replicaStateOf({
       id,
       clusterId: this.#local.clusterId,
       role,
@@ -255,7 +258,7 @@ export class ServingLoop implements MemberSupervision {
  * Returns how old the cached platform state may be. A leaderless member needs it fresh, because it may carry out a
  * recovery order.
  */
-function maxViewAgeMs(own: Holder): number {
+function maxViewAgeMs(own: ReplicaState): number {
   if (own.leaderId === null) return 0;
-  return isLeading(own) ? LEADER_VIEW_MS : FOLLOWER_VIEW_MS;
+  return isLeading(own) ? LEADER_MAX_VIEW_AGE_MS : FOLLOWER_MAX_VIEW_AGE_MS;
 }

@@ -11,12 +11,12 @@ import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import { OpenPorts } from "../open-ports.ts";
-import type { MemberOptions, ServerProcess } from "../options.ts";
+import type { MemberOptions, MemberProcess } from "../options.ts";
 import { newProcess } from "../server.ts";
-import { Callers } from "./facts/callers.ts";
-import { WAITING_HOLDER } from "./facts/survey.ts";
-import type { Presence } from "./model/facts.ts";
-import { type Intent, heedsClaims } from "./model/intent.ts";
+import { CallingClusters } from "./facts/callers.ts";
+import { WAITING_REPLICA_STATE } from "./facts/survey.ts";
+import type { PeerState } from "./model/facts.ts";
+import { type Intent, acceptsClaims } from "./model/intent.ts";
 import { type NewServer, serveWaiting } from "./steps/new-server.ts";
 import { readFileHandler } from "../../api/peer/member-files.ts";
 
@@ -25,7 +25,7 @@ type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 export class StartingMember {
   readonly options: MemberOptions;
   readonly ports: OpenPorts;
-  readonly callers: Callers;
+  readonly callers: CallingClusters;
   /** The addresses under which a cluster may list the member. */
   readonly addresses: readonly string[];
   unwatchCertificates: () => void = () => {};
@@ -35,25 +35,25 @@ export class StartingMember {
    */
   suppliesFiles = false;
   #id: MemberId;
-  #process: ServerProcess | null = null;
+  #process: MemberProcess | null = null;
   /** The state reported to peers; null while a step uses the ports, or they are closed. */
-  #presence: Presence | null = null;
+  #presence: PeerState | null = null;
   #why = "it is looking for its cluster";
 
   constructor(options: MemberOptions) {
     const { intent, system, dialer } = options;
     this.options = options;
     this.ports = new OpenPorts(system);
-    this.callers = new Callers(system.clock, dialer.network.resolver);
+    this.callers = new CallingClusters(system.clock, dialer.network.resolver);
     this.addresses = intent.kind === "manual" ? intent.addresses : [intent.self.address];
-    this.#id = firstIdOf(intent);
+    this.#id = bootstrapIdOf(intent);
   }
 
   /**
    * Returns the process's components, and recreates them if the id has changed: a joining member learns its id from the
    * cluster.
    */
-  process(id: MemberId = this.#id): ServerProcess {
+  process(id: MemberId = this.#id): MemberProcess {
     if (this.#process === null || id !== this.#id) {
       this.unwatchCertificates();
       this.#id = id;
@@ -70,17 +70,17 @@ export class StartingMember {
   }
 
   /** Returns what the steps need to create or change the files of member `id`. */
-  server(id: MemberId = this.#id): NewServer & ServerProcess {
+  server(id: MemberId = this.#id): NewServer & MemberProcess {
     const { listening, stateDirectory, system } = this.options;
     const fs = system.fileSystem();
     const reserve = new Reserve(fs, serverFiles(stateDirectory, id).directory, () =>
       freeDiskBytes(system, stateDirectory),
     );
-    return { ...this.process(id), ...listening, fs: reserve.backing(fs), stateDirectory, id };
+    return { ...this.process(id), ...listening, fs: reserve.wrapFileSystem(fs), stateDirectory, id };
   }
 
   /** Reports `presence` to peers, and opens the ports if necessary. `why` completes "server 1 waits: ". Rejects with RaftKvError "io". */
-  async answerAs(presence: Presence, further: PeerHandlers, why: string = this.#why): Promise<void> {
+  async answerAs(presence: PeerState, further: PeerHandlers, why: string = this.#why): Promise<void> {
     const wasAnswering = this.#presence !== null;
     this.#presence = presence;
     this.#why = why;
@@ -91,7 +91,7 @@ export class StartingMember {
       Status: async () => this.#status(),
       ReadFile: async (request, call) => {
         const holder = this.#presence?.kind === "holder" ? this.#presence : null;
-        if (holder !== null && request.name === WAITING_HOLDER)
+        if (holder !== null && request.name === WAITING_REPLICA_STATE)
           return { data: encodeTextRecord(JSON.stringify(holder)) };
         const { fs, stateDirectory, id, authenticator } = this.server();
         if (holder === null || !this.suppliesFiles)
@@ -110,7 +110,7 @@ export class StartingMember {
   }
 
   callerHandlers(): PeerHandlers {
-    return heedsClaims(this.options.intent) ? this.callers.handlers(this.addresses) : {};
+    return acceptsClaims(this.options.intent) ? this.callers.handlers(this.addresses) : {};
   }
 
   /** Stops telling the others about the files, because a step is about to change them. */
@@ -136,7 +136,7 @@ export class StartingMember {
 }
 
 /** Returns the id that the member gets if it bootstraps a cluster. */
-export function firstIdOf(intent: Intent): MemberId {
+export function bootstrapIdOf(intent: Intent): MemberId {
   if (intent.kind === "automatic") return intent.peers.ordinalOf(intent.self.address) ?? 0;
   return intent.id ?? (intent.creation?.kind === "bootstrap" ? intent.creation.id : 0);
 }

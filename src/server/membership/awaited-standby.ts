@@ -1,18 +1,18 @@
 import type { Engine } from "../engine.ts";
-import type { ServerProcess } from "../options.ts";
+import type { MemberProcess } from "../options.ts";
 
-const UNCLAIMED =
+const AWAITING_STANDBY_MESSAGE =
   'a new cluster with --await-standby serves when "raftkv follow run" has claimed it, at a peer port';
 
 /** Refuses clients of an unused cluster, because one write would keep it from becoming a standby. Call it before the ports open. */
 export function closeUntilStandby(
-  { options, gate, log }: ServerProcess,
+  { options, gate, log }: MemberProcess,
   { machine, onApplied }: Engine,
 ): void {
   const isUnused = (): boolean => machine.clusterInfo.standby === null && machine.revision <= 1;
   if (!options.awaitsStandby || !isUnused()) return;
-  log.info(UNCLAIMED);
-  const open = gate.close(UNCLAIMED, "client");
+  log.info(AWAITING_STANDBY_MESSAGE);
+  const open = gate.close(AWAITING_STANDBY_MESSAGE, "client");
   onApplied(() => {
     if (gate.isClosed && !isUnused()) open();
   });

@@ -12,7 +12,7 @@ import { createLogger } from "../../base/observability/logger.ts";
 import { nextPoll, type Clock } from "../../base/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
-import { probe, callOnce } from "../../net/probe.ts";
+import { probe, callMemberOnce } from "../../net/probe.ts";
 
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 1000;
@@ -53,7 +53,7 @@ export async function reportMove(
     // The request has no member name, so earlier releases refuse it.
     const request = { clusterId, id, peerUrl };
     await askAll(others, ({ address }) =>
-      callOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),
+      callMemberOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),
     );
   }
 }

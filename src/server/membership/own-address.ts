@@ -9,7 +9,7 @@ import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
-import { askStatus, callOnce } from "../../net/probe.ts";
+import { askStatus, callMemberOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 const POLL_MS = 500;
@@ -54,7 +54,7 @@ export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): 
     confirmed = found?.processId === processId ? address : null;
     if (confirmed !== null || stop.aborted) continue;
     if (found?.id === id) {
-      await callOnce(authenticator.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(
+      await callMemberOnce(authenticator.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(
         nullIfExpected,
       );
       throw new DuplicateError(id, address);

@@ -9,12 +9,19 @@ import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
 import { probeAll } from "../../net/probe.ts";
-import type { ServerProcess } from "../options.ts";
-import { markFiles, type Place } from "../lifecycle/facts/own-files.ts";
+import type { MemberProcess } from "../options.ts";
+import { writeMembershipMark, type StateLocation } from "../lifecycle/facts/own-files.ts";
 import type { AutoJoin, PlatformView } from "../lifecycle/model/platform.ts";
-import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type WantedSize } from "./resizing.ts";
-import { readInTime } from "../lifecycle/facts/observer.ts";
-import type { Mark, OwnFiles, Survey } from "../lifecycle/model/facts.ts";
+import {
+  isSurplus,
+  isUnwanted,
+  mayServeClients,
+  nextResize,
+  type SizedMember,
+  type WantedSize,
+} from "./resizing.ts";
+import { readPlatformWithTimeout } from "../lifecycle/facts/observer.ts";
+import type { MembershipMark, OwnFiles, PeerSurvey } from "../lifecycle/model/facts.ts";
 
 /** The interval between two reads of the platform's desired size. */
 const PLATFORM_POLL_MS = 2000;
@@ -22,7 +29,7 @@ const PLATFORM_POLL_MS = 2000;
 const BUSY_POLL_MS = 500;
 const STATUS_TIMEOUT_MS = 1000;
 /** How long a departing member waits for its removal after SIGTERM. Kubernetes kills the pod after 30 s. */
-const STAY_MS = 20_000;
+const REMOVAL_TIMEOUT_MS = 20_000;
 /**
  * Removal is delayed by this time, so that the member can finish its in-flight calls. Once removed, it learns of no
  * further commit.
@@ -34,26 +41,26 @@ const DRAIN_MS = 3000;
  */
 const LAG_ENTRIES = 4096;
 
-const ADVICE_MS = 20_000;
+const ADVICE_INTERVAL_MS = 20_000;
 
 const TOO_FEW_VOTERS =
   "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
   "and the pod. To serve from this member alone, scale to 1";
-const NEW = "this member serves when it has joined, and a new cluster when it has its voters";
-const LEAVING = "this member is leaving its cluster";
+const JOINING_MESSAGE = "this member serves when it has joined, and a new cluster when it has its voters";
+const LEAVING_MESSAGE = "this member is leaving its cluster";
 
 export class Resizer {
-  readonly #server: ServerProcess;
+  readonly #server: MemberProcess;
   readonly #autoJoin: AutoJoin;
   readonly #clock: Clock;
-  readonly #place: Place;
+  readonly #location: StateLocation;
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
-  #own: Mark;
+  #mark: MembershipMark;
   /** These two functions reopen the client gate after joining or leaving; null if it was not closed for that reason. */
-  #endNew: (() => void) | null = null;
-  #endLeaving: (() => void) | null = null;
+  #reopenAfterJoining: (() => void) | null = null;
+  #reopenAfterLeaving: (() => void) | null = null;
   /** The last desired size read from the platform, and when it was first seen. */
   #size: { readonly wanted: number; readonly sinceMs: number } | null = null;
   #isPlatformDown = false;
@@ -61,9 +68,9 @@ export class Resizer {
 
   /** Closes the client gate if the member has never served. */
   constructor(
-    server: ServerProcess,
+    server: MemberProcess,
     autoJoin: AutoJoin,
-    place: Place,
+    place: StateLocation,
     own: OwnFiles,
     node: Node,
     members: Members,
@@ -71,18 +78,18 @@ export class Resizer {
     this.#server = server;
     this.#autoJoin = autoJoin;
     this.#clock = server.system.clock;
-    this.#place = place;
+    this.#location = place;
     this.#node = node;
     this.#members = members;
     this.#formerClusters = own.formerClusters;
-    this.#own = own;
-    if (own.standing === "new") this.#endNew = server.gate.close(NEW);
+    this.#mark = own;
+    if (own.standing === "new") this.#reopenAfterJoining = server.gate.close(JOINING_MESSAGE);
     server.gate.servesAsLearner = autoJoin.platform !== null;
   }
 
   /** How often the caller should call `update`; null for the default interval. */
   get pollMs(): number | null {
-    if (this.#own.standing === "new" || this.#endLeaving !== null) return BUSY_POLL_MS;
+    if (this.#mark.standing === "new" || this.#reopenAfterLeaving !== null) return BUSY_POLL_MS;
     return this.#autoJoin.platform === null ? null : PLATFORM_POLL_MS;
   }
 
@@ -90,7 +97,7 @@ export class Resizer {
    * Applies the platform's desired size: resizes the cluster if this member leads, and updates the client gate. Rejects
    * with RaftKvError.
    */
-  async update({ view, failure }: Pick<Survey, "view" | "failure">): Promise<void> {
+  async update({ view, failure }: Pick<PeerSurvey, "view" | "failure">): Promise<void> {
     this.#noteSize(view, failure);
     if (this.#node.status().role === "leader") {
       if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
@@ -107,30 +114,30 @@ export class Resizer {
   async stayForRemoval(drain: () => Promise<void>, isRemoved: () => boolean): Promise<void> {
     const clock = this.#clock;
     const { log, gate } = this.#server;
-    const endMs = clock.nowMs() + STAY_MS;
+    const endMs = clock.nowMs() + REMOVAL_TIMEOUT_MS;
     await this.#readView();
-    if (!this.#isNeeded()) return;
+    if (!this.#isNeededForScaleDown()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    this.#endLeaving ??= gate.close(LEAVING);
+    this.#reopenAfterLeaving ??= gate.close(LEAVING_MESSAGE);
     for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
-      if (isRemoved() || !this.#isNeeded()) return;
+      if (isRemoved() || !this.#isNeededForScaleDown()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
-  #isNeeded(): boolean {
+  #isNeededForScaleDown(): boolean {
     const size = this.#size?.wanted ?? null;
     const { peers, self } = this.#autoJoin;
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isUnwanted({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
-    return configurationIndex > commitIndex || this.#listed().some((member) => isSurplus(member, size));
+    return configurationIndex > commitIndex || this.#sizedMembers().some((member) => isSurplus(member, size));
   }
 
   /** Resolves to null if there is no platform, or it does not answer. */
   async #readView(): Promise<PlatformView | null> {
     const { platform } = this.#autoJoin;
-    const answer = platform && (await readInTime(platform, this.#clock).catch(expectedError));
+    const answer = platform && (await readPlatformWithTimeout(platform, this.#clock).catch(expectedError));
     const view = answer instanceof RaftKvError ? null : answer;
     this.#noteSize(view, answer instanceof RaftKvError ? answer.message : "");
     return view;
@@ -143,7 +150,7 @@ export class Resizer {
     this.#isPlatformDown = wanted === null;
     if (wanted === null || wanted === this.#size?.wanted) return;
     this.#size = { wanted, sinceMs: this.#clock.nowMs() };
-    if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
+    if (this.#sizedMembers().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
       this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
   }
 
@@ -156,14 +163,14 @@ export class Resizer {
    * volume.
    */
   async #restoreRecord(): Promise<void> {
-    const { clusterId } = this.#own;
+    const { clusterId } = this.#mark;
     if ((await this.#node.read()).kind !== "ready") return;
     if (await this.#autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
       this.#server.log.info("recorded the running cluster", { clusterId });
   }
 
   #grownAt(view: PlatformView | null): number {
-    return view?.record?.clusterId === this.#own.clusterId ? (view.record.grownAt ?? 0) : 0;
+    return view?.record?.clusterId === this.#mark.clusterId ? (view.record.grownAt ?? 0) : 0;
   }
 
   /**
@@ -174,43 +181,43 @@ export class Resizer {
     const { platform } = this.#autoJoin;
     const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
     if (platform === null || this.#grownAt(view) >= grownAt) return true;
-    if (view?.record?.clusterId !== this.#own.clusterId) return false;
+    if (view?.record?.clusterId !== this.#mark.clusterId) return false;
     if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
     return platform.swap(view.record, { ...view.record, grownAt });
   }
 
   async #updateGate(size: WantedSize): Promise<void> {
-    const self = this.#listed().find(({ id }) => id === this.#own.id);
+    const self = this.#sizedMembers().find(({ id }) => id === this.#mark.id);
     if (self === undefined) return;
     if (isSurplus(self, size)) {
-      this.#endLeaving ??= this.#server.gate.close(LEAVING);
+      this.#reopenAfterLeaving ??= this.#server.gate.close(LEAVING_MESSAGE);
       return;
     }
-    this.#endLeaving?.();
-    this.#endLeaving = null;
+    this.#reopenAfterLeaving?.();
+    this.#reopenAfterLeaving = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
-    if (this.#own.standing !== "new" || abstains || configurationIndex > commitIndex) return;
-    if (!mayOpen(self.voter, votersOf(configuration).length, size)) return this.#adviseOnVoters();
-    this.#own = { ...this.#own, standing: "member" };
-    await markFiles(this.#place, this.#own).catch(nullIfExpected);
-    this.#endNew?.();
+    if (this.#mark.standing !== "new" || abstains || configurationIndex > commitIndex) return;
+    if (!mayServeClients(self.voter, votersOf(configuration).length, size)) return this.#adviseOnVoters();
+    this.#mark = { ...this.#mark, standing: "member" };
+    await writeMembershipMark(this.#location, this.#mark).catch(nullIfExpected);
+    this.#reopenAfterJoining?.();
   }
 
   #adviseOnVoters(): void {
     const nowMs = this.#clock.nowMs();
-    this.#adviseAtMs ??= nowMs + ADVICE_MS;
+    this.#adviseAtMs ??= nowMs + ADVICE_INTERVAL_MS;
     if (nowMs < this.#adviseAtMs || this.#node.status().role !== "leader") return;
-    this.#adviseAtMs = nowMs + ADVICE_MS;
+    this.#adviseAtMs = nowMs + ADVICE_INTERVAL_MS;
     this.#server.log.warn(TOO_FEW_VOTERS, { joined: this.#members.list().map(({ address }) => address) });
   }
 
   /** Makes the next membership change or leadership transfer. Resolves to whether it made one. */
   async #resize(): Promise<boolean> {
     const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
-    const listed = this.#listed();
+    const listed = this.#sizedMembers();
     // Spares the calls below if nothing would change even when all members have caught up.
     if (role !== "leader" || nextResize(listed, id, this.#size?.wanted ?? null) === null) return false;
-    const statuses = await probeAll(this.#server, configuration, this.#own.clusterId, STATUS_TIMEOUT_MS);
+    const statuses = await probeAll(this.#server, configuration, this.#mark.clusterId, STATUS_TIMEOUT_MS);
     const unstarted = this.#members.unstarted();
     const members = Array.from(listed, (member, at) => {
       const status = statuses[at];
@@ -239,7 +246,7 @@ export class Resizer {
   }
 
   /** Returns the members in the order of the configuration, as if all had caught up. */
-  #listed(): readonly SizedMember[] {
+  #sizedMembers(): readonly SizedMember[] {
     const { peers, platform } = this.#autoJoin;
     return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
       const ordinal = platform === null ? null : peers.ordinalOf(address);
@@ -250,14 +257,14 @@ export class Resizer {
 
 /** Resolves to why the leader of a cluster adds no member at `address`; null if it does. Rejects if the platform does not answer. */
 export async function whyUnwanted(
-  { options: { intent }, system }: ServerProcess,
+  { options: { intent }, system }: MemberProcess,
   clusterId: string,
   address: string,
 ): Promise<string | null> {
   if (intent.kind === "manual")
     return 'it runs without --auto-join: add the member with "etcdctl member add"';
   if (intent.platform === null) return null;
-  const { wantedSize, record } = await readInTime(intent.platform, system.clock);
+  const { wantedSize, record } = await readPlatformWithTimeout(intent.platform, system.clock);
   if (record?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
   const isWanted = (intent.peers.ordinalOf(address) ?? Infinity) < wantedSize;
   return isWanted ? null : `${address} is not among the ${wantedSize} wanted members`;

@@ -26,15 +26,15 @@ export interface Resize {
   readonly id: MemberId;
 }
 
-type Placed = Pick<SizedMember, "ordinal" | "voter">;
+type MemberPlacement = Pick<SizedMember, "ordinal" | "voter">;
 
 /** Returns whether the size leaves a member out. Size 0 only stops the cluster. */
-export function isUnwanted({ ordinal }: Pick<Placed, "ordinal">, size: WantedSize): boolean {
+export function isUnwanted({ ordinal }: Pick<MemberPlacement, "ordinal">, size: WantedSize): boolean {
   return size !== null && size > 0 && ordinal !== null && ordinal >= size;
 }
 
 /** Returns whether a member is to be removed. The first three voters stay at any size. */
-export function isSurplus(member: Placed, size: WantedSize): boolean {
+export function isSurplus(member: MemberPlacement, size: WantedSize): boolean {
   return isUnwanted(member, size) && (!member.voter || isUnwanted(member, MIN_VOTERS));
 }
 
@@ -63,7 +63,7 @@ export function nextResize(
 }
 
 /** Returns whether a new member may begin to serve clients: its writes are then on as many disks as the size promises. */
-export function mayOpen(isVoter: boolean, voters: number, size: WantedSize): boolean {
+export function mayServeClients(isVoter: boolean, voters: number, size: WantedSize): boolean {
   if (size === Infinity || (isVoter && voters >= MIN_VOTERS)) return true;
   return size !== null && size > 0 && size < MIN_VOTERS && (isVoter || voters === 1);
 }

@@ -11,14 +11,14 @@ import { ROOT } from "../../engine/kv/log-rules.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { pause } from "../../base/clock.ts";
 import type { Engine } from "../engine.ts";
-import type { ServerProcess } from "../options.ts";
+import type { MemberProcess } from "../options.ts";
 
 const POLL_MS = 50;
-const REFUSED_MS = 2000;
+const RETRY_MS = 2000;
 
-const STAYS_OPEN =
+const PASSWORD_IGNORED_MESSAGE =
   'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
-const STAYS_CLOSED =
+const AUTH_REQUIRED_MESSAGE =
   "with --require-auth, clients are refused while authentication is disabled. For a cluster with data, " +
   'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
 
@@ -27,7 +27,7 @@ const STAYS_CLOSED =
  * standby data. Call it before the ports open.
  */
 export function closeWithoutAuth(
-  { options, gate, log }: ServerProcess,
+  { options, gate, log }: MemberProcess,
   { machine, onApplied }: Engine,
 ): void {
   if (!options.requiresAuth) return;
@@ -37,8 +37,8 @@ export function closeWithoutAuth(
       open?.();
       open = null;
     } else if (open === null) {
-      log.info(STAYS_CLOSED);
-      open = gate.close(STAYS_CLOSED, "client");
+      log.info(AUTH_REQUIRED_MESSAGE);
+      open = gate.close(AUTH_REQUIRED_MESSAGE, "client");
     }
   };
   update();
@@ -46,7 +46,7 @@ export function closeWithoutAuth(
 }
 
 /** Refuses clients until the user root is set up. Call it before the ports open. */
-export function closeUntilRoot({ options, gate }: ServerProcess, { machine, onApplied }: Engine): void {
+export function closeUntilRoot({ options, gate }: MemberProcess, { machine, onApplied }: Engine): void {
   if (options.rootPassword === null || nextStep(machine) === null) return;
   const open = gate.close("a new cluster serves when it has the user root");
   onApplied(() => {
@@ -64,7 +64,7 @@ function nextStep({ auth, revision, clusterInfo }: StateReader): "addUser" | "gr
 
 /** Adds the user root and enables authentication, unless `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
 export async function addRoot(
-  { options, system, log }: ServerProcess,
+  { options, system, log }: MemberProcess,
   { node, machine }: Engine,
   checkPeers: () => Promise<void>,
   stop: AbortSignal,
@@ -81,12 +81,13 @@ export async function addRoot(
     // Catch up first, or a lagging member would take an old cluster for a new one.
     if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextStep(machine);
-    if (step === null) return log.warn(options.requiresAuth ? STAYS_CLOSED : STAYS_OPEN);
+    if (step === null)
+      return log.warn(options.requiresAuth ? AUTH_REQUIRED_MESSAGE : PASSWORD_IGNORED_MESSAGE);
     if (node.status().role !== "leader") continue;
     const change = await changeOf(step).catch(describeError);
     if (typeof change === "string") {
       log.warn("clients are refused until authentication is enabled", { reason: change });
-      await pause(system.clock, REFUSED_MS);
+      await pause(system.clock, RETRY_MS);
     } else if (nextStep(machine) === step) {
       await node.execute({ kind: "auth", change, request: null, routed: null });
       if (machine.auth.isEnabled) log.info("added the user root, and enabled authentication");

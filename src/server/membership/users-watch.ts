@@ -11,13 +11,13 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Engine } from "../engine.ts";
-import type { ServerProcess } from "../options.ts";
-import { othersOf } from "../peer-watch.ts";
+import type { MemberProcess } from "../options.ts";
+import { otherMembersOf } from "../peer-watch.ts";
 import type { Services } from "../services.ts";
 import { decodeUsers } from "../lifecycle/steps/first-users.ts";
 
 /** The timeout for a peer's answer, and so the longest that unreachable peers delay clients after a start. */
-const ANSWER_MS = 2000;
+const ANSWER_TIMEOUT_MS = 2000;
 const POLL_MS = 500;
 const LEADER_POLL_MS = 50;
 
@@ -31,18 +31,18 @@ interface Answer {
 }
 
 export class UsersWatch {
-  readonly #server: ServerProcess;
+  readonly #server: MemberProcess;
   readonly #node: Node;
   readonly #machine: Engine["machine"];
   readonly #services: Pick<Services, "users" | "rights">;
   readonly #clusterId: string;
-  readonly #asked = Promise.withResolvers<boolean>();
+  readonly #firstPollDone = Promise.withResolvers<boolean>();
   readonly #reported = new Map<MemberId, Answer["users"]>();
-  #isBorrowing = false;
+  #isPollingPeers = false;
   /** An authentication state that rejects every client, used while a peer withholds its users. */
   #noUsers: AuthState | null = null;
 
-  constructor(server: ServerProcess, { node, machine }: Engine, services: Services, clusterId: string) {
+  constructor(server: MemberProcess, { node, machine }: Engine, services: Services, clusterId: string) {
     this.#server = server;
     this.#node = node;
     this.#machine = machine;
@@ -51,22 +51,22 @@ export class UsersWatch {
   }
 
   /** Resolves to true once the peers have been asked for their users at startup, or to false if the member stops first. */
-  get asked(): Promise<boolean> {
-    return this.#asked.promise;
+  get firstPollDone(): Promise<boolean> {
+    return this.#firstPollDone.promise;
   }
 
   /** Asks the other members until this one has caught up. Call it at the start, and whenever the member has no leader. */
-  mayBeBehind(stop: AbortSignal): void {
-    if (this.#isBorrowing) return;
-    this.#isBorrowing = true;
-    this.#borrowUntilCaughtUp(stop)
+  pollPeersUntilCaughtUp(stop: AbortSignal): void {
+    if (this.#isPollingPeers) return;
+    this.#isPollingPeers = true;
+    this.#usePeerUsersUntilCaughtUp(stop)
       .catch(this.#server.end)
-      .finally(() => (this.#isBorrowing = false));
+      .finally(() => (this.#isPollingPeers = false));
   }
 
-  async #borrowUntilCaughtUp(stop: AbortSignal): Promise<void> {
+  async #usePeerUsersUntilCaughtUp(stop: AbortSignal): Promise<void> {
     const caughtUp = new AbortController();
-    const giveUp = (): void => this.#asked.resolve(false);
+    const giveUp = (): void => this.#firstPollDone.resolve(false);
     stop.addEventListener("abort", giveUp);
     this.#keepAsking(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
@@ -76,13 +76,13 @@ export class UsersWatch {
     stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
     this.#reported.clear();
-    this.#borrow();
-    this.#asked.resolve(true);
+    this.#applyPeerUsers();
+    this.#firstPollDone.resolve(true);
   }
 
   async #hasCaughtUp(): Promise<boolean> {
     if (this.#node.status().leaderId === null) return false;
-    return othersOf(this.#node).length === 0 || (await this.#node.read()).kind === "ready";
+    return otherMembersOf(this.#node).length === 0 || (await this.#node.read()).kind === "ready";
   }
 
   async #keepAsking(stop: AbortSignal): Promise<void> {
@@ -90,13 +90,13 @@ export class UsersWatch {
       const answer = await this.#ask(member).catch(nullIfExpected);
       if (answer === null || stop.aborted) return;
       this.#reported.set(member.id, answer.users);
-      this.#borrow();
+      this.#applyPeerUsers();
       // Trust "authentication is disabled" at once only from the leader: a follower may have missed AuthEnable too.
-      if (answer.isLeader || this.#services.users.auth.isEnabled) this.#asked.resolve(true);
+      if (answer.isLeader || this.#services.users.auth.isEnabled) this.#firstPollDone.resolve(true);
     };
     for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {
-      await Promise.all(othersOf(this.#node).map(learnFrom));
-      if (!stop.aborted) this.#asked.resolve(true);
+      await Promise.all(otherMembersOf(this.#node).map(learnFrom));
+      if (!stop.aborted) this.#firstPollDone.resolve(true);
     }
   }
 
@@ -105,8 +105,8 @@ export class UsersWatch {
     const address = this.#server.addresses.reached(member);
     const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.asServer);
     const [status, check] = await Promise.all([
-      client.call("Status", {}, ANSWER_MS),
-      client.call("CheckPeer", {}, ANSWER_MS),
+      client.call("Status", {}, ANSWER_TIMEOUT_MS),
+      client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS),
     ]).finally(() => client.close());
     if (status.clusterId !== this.#clusterId) return null;
     const isLeader = status.role === "leader";
@@ -116,7 +116,7 @@ export class UsersWatch {
     return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
   }
 
-  #borrow(): void {
+  #applyPeerUsers(): void {
     const { users, rights } = this.#services;
     const reported = [...this.#reported.values()];
     const [newest = null] = reported

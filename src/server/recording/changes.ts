@@ -114,10 +114,13 @@ function infoEvent(
 }
 
 /** An event, and the kind of request that leads to it. */
-export type MemberChange = readonly [ConfigurationChange["kind"], NewEvent & { readonly member: MemberId }];
+export type MemberChangeEvent = readonly [
+  ConfigurationChange["kind"],
+  NewEvent & { readonly member: MemberId },
+];
 
 /** Describes the difference between two configurations, which is at most one member. Returns null if they are equal. */
-export function memberChange(before: Configuration, after: Configuration): MemberChange | null {
+export function memberChange(before: Configuration, after: Configuration): MemberChangeEvent | null {
   for (const { id: member, address, voter, incarnation } of after) {
     const earlier = memberOf(before, member);
     if (earlier === null)

@@ -5,7 +5,7 @@ import type { RecordingParts } from "./leadership.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 
-export const LOOK_MS = 500;
+export const RECORDER_POLL_MS = 500;
 /** The smallest clock jump or process pause that is recorded. */
 const MIN_JUMP_MS = 2000;
 /**
@@ -16,7 +16,7 @@ const SETTLE_MS = 5000;
 
 export class ConditionRecorder {
   readonly #parts: RecordingParts;
-  #lookedAtMs: number;
+  #polledAtMs: number;
   #timeOfDayMs: number;
   /** When the disk was last seen full; null if the journal says that it has space. */
   #fullAtMs: number | null = null;
@@ -25,10 +25,10 @@ export class ConditionRecorder {
 
   constructor(parts: RecordingParts) {
     this.#parts = parts;
-    [this.#lookedAtMs, this.#timeOfDayMs] = [parts.clock.nowMs(), parts.timeOfDay()];
+    [this.#polledAtMs, this.#timeOfDayMs] = [parts.clock.nowMs(), parts.timeOfDay()];
   }
 
-  happened(event: NodeEvent): void {
+  onNodeEvent(event: NodeEvent): void {
     const { journal } = this.#parts;
     switch (event.kind) {
       case "diskFull":
@@ -49,17 +49,17 @@ export class ConditionRecorder {
   }
 
   /** Records changes since the last poll. With `isLast`, at shutdown, free disk space is recorded without the usual delay. */
-  look(isLast: boolean = false): void {
+  poll(isLast: boolean = false): void {
     const { node, journal, clock } = this.#parts;
     const { diskFull, role } = node.status();
-    this.#lookAtClock();
+    this.#pollClock();
     if (diskFull || node.health.isDiskShort) this.#sawFullDisk();
     else if (this.#fullAtMs !== null && (isLast || clock.nowMs() - this.#fullAtMs >= SETTLE_MS)) {
-      const atMs = Math.min(this.#fullAtMs + LOOK_MS, clock.nowMs());
+      const atMs = Math.min(this.#fullAtMs + RECORDER_POLL_MS, clock.nowMs());
       journal.record({ kind: "diskHasSpace", atMs, text: "has free disk space again" });
       this.#fullAtMs = null;
     }
-    if (role === "leader") for (const archive of node.feed.archive.statuses()) this.#lookAtArchive(archive);
+    if (role === "leader") for (const archive of node.feed.archive.statuses()) this.#pollArchive(archive);
     else this.#archives.clear();
   }
 
@@ -68,10 +68,10 @@ export class ConditionRecorder {
     this.#fullAtMs = this.#parts.clock.nowMs();
   }
 
-  #lookAtClock(): void {
+  #pollClock(): void {
     const { journal, clock, timeOfDay } = this.#parts;
     const [nowMs, timeOfDayMs] = [clock.nowMs(), timeOfDay()];
-    const elapsedMs = nowMs - this.#lookedAtMs;
+    const elapsedMs = nowMs - this.#polledAtMs;
     const jumpMs = timeOfDayMs - this.#timeOfDayMs - elapsedMs;
     if (Math.abs(jumpMs) >= MIN_JUMP_MS) {
       const text = `had its clock jump ${spanText(Math.abs(jumpMs))} ${jumpMs > 0 ? "forward" : "back"}`;
@@ -79,14 +79,14 @@ export class ConditionRecorder {
       const [timeMs, lastMs] = [Math.round(timeOfDayMs - jumpMs), Math.round(timeOfDayMs)];
       journal.record({ kind: "clockJumped", timeMs, lastMs, text });
     }
-    if (elapsedMs >= LOOK_MS + MIN_JUMP_MS) {
+    if (elapsedMs >= RECORDER_POLL_MS + MIN_JUMP_MS) {
       const text = `did not run for about ${spanText(elapsedMs)}: its process was paused, or had no CPU time`;
-      journal.record({ kind: "paused", atMs: this.#lookedAtMs, lastMs: Math.round(timeOfDayMs), text });
+      journal.record({ kind: "paused", atMs: this.#polledAtMs, lastMs: Math.round(timeOfDayMs), text });
     }
-    [this.#lookedAtMs, this.#timeOfDayMs] = [nowMs, timeOfDayMs];
+    [this.#polledAtMs, this.#timeOfDayMs] = [nowMs, timeOfDayMs];
   }
 
-  #lookAtArchive(archive: ArchiveStatus): void {
+  #pollArchive(archive: ArchiveStatus): void {
     const { journal, clock } = this.#parts;
     const subject = `The archive ${archive.name}`.trim();
     const gap = gapNote(archive);

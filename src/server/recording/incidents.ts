@@ -47,7 +47,7 @@ export class Incidents {
   }
 
   /** Loads past crashes and lossy starts from the journal. Call it once the journal's file has been read. */
-  recall(id: MemberId): void {
+  loadFromJournal(id: MemberId): void {
     const own = this.#journal.events.filter(({ member }) => member === id);
     this.#lossyStart = own.findLast(({ kind }) => LOSSY_STARTS.has(kind));
     this.#crashesMs = own
@@ -57,7 +57,7 @@ export class Incidents {
   }
 
   /** Records that a restore had no effect, because the member has rejoined its running cluster instead. */
-  restoreUndone(cause: UndoneCause): void {
+  recordIgnoredRestore(cause: UndoneCause): void {
     this.#undone = { cause, atMs: this.#system.clock.nowMs() };
     this.#journal.record({ kind: "restoreUndone", cause, text: UNDONE_TEXTS[cause] });
   }
@@ -70,7 +70,7 @@ export class Incidents {
   }
 
   /** Records that another running cluster has replaced the same cluster as this one. */
-  foundRival(clusterId: string, members: readonly { readonly address: string }[]): void {
+  recordRival(clusterId: string, members: readonly { readonly address: string }[]): void {
     const claimedAt = members.map(({ address }) => address).join();
     this.#claim = { claimedBy: clusterId, claimedAt, hasRival: true, atMs: this.#system.clock.nowMs() };
   }

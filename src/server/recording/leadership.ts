@@ -10,7 +10,7 @@ import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 
 /** How long a start without a leader goes unrecorded, because members seldom start at the same moment. */
-const START_PATIENCE_MS = 10_000;
+const START_GRACE_MS = 10_000;
 /** A member that a new leader never reaches failed before the election, so its event is dated this much earlier. */
 const BEFORE_ELECTION_MS = 10;
 const PRESENCE_KINDS: ReadonlySet<string> = new Set([
@@ -28,13 +28,13 @@ export interface RecordingParts {
   readonly clock: Clock;
   readonly timeOfDay: () => number;
   /** How long a member must be unreachable, or leaderless, before that counts as an outage. */
-  readonly patienceMs: number;
+  readonly outageThresholdMs: number;
   /** Resolves to the other voters that do not answer now. */
   readonly absentVoters: () => Promise<readonly MemberId[]>;
 }
 
 /** How this member has lost its leader, or its leadership. */
-interface Loss {
+interface LeaderLoss {
   cause: ElectionCause;
   /** The time of the last contact with the leader. */
   readonly atMs: number;
@@ -49,7 +49,7 @@ export class LeadershipRecorder {
   readonly #parts: RecordingParts;
   /** The last leader that this member knew. */
   #leader: { readonly id: MemberId; readonly term: Term } | null = null;
-  #loss: Loss | null;
+  #loss: LeaderLoss | null;
   /** When this member was last elected, and since when the former leader was unreachable, if it was. */
   #election: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
   /** Whether each follower was unreachable at the last poll. */
@@ -58,39 +58,41 @@ export class LeadershipRecorder {
   constructor(parts: RecordingParts) {
     this.#parts = parts;
     const atMs = parts.clock.nowMs();
-    this.#loss = { cause: "start", atMs, dueMs: atMs + Math.max(START_PATIENCE_MS, parts.patienceMs) };
+    this.#loss = { cause: "start", atMs, dueMs: atMs + Math.max(START_GRACE_MS, parts.outageThresholdMs) };
   }
 
-  happened(event: NodeEvent): void {
+  onNodeEvent(event: NodeEvent): void {
     switch (event.kind) {
       case "leaderGone":
-        return this.#lose("gone");
+        return this.#onLeaderLost("gone");
       case "becamePreCandidate":
-        return this.#lose("silent");
+        return this.#onLeaderLost("silent");
       // A pre-vote would already have set the cause, and only a leadership transfer skips the pre-vote.
       case "becameCandidate":
-        return this.#lose("transfer");
+        return this.#onLeaderLost("transfer");
       case "becameFollower":
-        if (["diskFull", "gaveWay", "removed"].includes(event.reason)) this.#resign(event.term);
-        return this.#lose(this.#leader?.id === this.#parts.node.status().id ? "noMajority" : "silent");
+        if (["diskFull", "gaveWay", "removed"].includes(event.reason)) this.#recordStepDown(event.term);
+        return this.#onLeaderLost(
+          this.#leader?.id === this.#parts.node.status().id ? "noMajority" : "silent",
+        );
       case "transferStarted":
-        return this.#resign(event.term);
+        return this.#recordStepDown(event.term);
       case "becameLeader":
-        return this.#elected(event.term);
+        return this.#onElected(event.term);
       case "leaderKnown":
-        return this.#found(event.leaderId, event.term);
+        return this.#onLeaderFound(event.leaderId, event.term);
       default:
     }
   }
 
   /** Records the outages that have lasted long enough, with the time at which they began. */
-  look(): void {
+  poll(): void {
     const { node, clock, journal } = this.#parts;
     const { role, leaderId, configuration } = node.status();
-    if (role === "leader") return this.#lookAtFollowers();
+    if (role === "leader") return this.#pollFollowers();
     if (leaderId !== null || configuration.length === 0) return;
     // Detect the loss here too: a member that cannot campaign forgets its leader without an event.
-    this.#lose("silent");
+    this.#onLeaderLost("silent");
     if (this.#loss === null || clock.nowMs() < this.#loss.dueMs) return;
     this.#recordGone();
     this.#loss.dueMs = Infinity;
@@ -131,14 +133,14 @@ export class LeadershipRecorder {
     return last?.kind === "unreachable";
   }
 
-  #lose(cause: ElectionCause): void {
-    const { clock, node, patienceMs } = this.#parts;
+  #onLeaderLost(cause: ElectionCause): void {
+    const { clock, node, outageThresholdMs } = this.#parts;
     const nowMs = clock.nowMs();
     const atMs = cause === "gone" || cause === "transfer" ? nowMs : (node.health.leaderSeenMs ?? nowMs);
-    this.#loss ??= { cause, atMs, dueMs: nowMs + patienceMs };
+    this.#loss ??= { cause, atMs, dueMs: nowMs + outageThresholdMs };
   }
 
-  #found(id: MemberId, term: Term): void {
+  #onLeaderFound(id: MemberId, term: Term): void {
     const { journal, clock } = this.#parts;
     if (this.#loss?.dueMs === Infinity) {
       const text = `has a leader again, after ${spanText(clock.nowMs() - this.#loss.atMs)}`;
@@ -161,7 +163,7 @@ export class LeadershipRecorder {
     });
   }
 
-  #elected(term: Term): void {
+  #onElected(term: Term): void {
     const { journal, clock, node } = this.#parts;
     const nowMs = clock.nowMs();
     const { cause = "start", atMs = nowMs } = this.#loss ?? {};
@@ -177,10 +179,10 @@ export class LeadershipRecorder {
       silent: new Map(former !== null && cause === "silent" ? [[former.id, atMs]] : []),
     };
     this.#isSilent.clear();
-    this.#found(node.status().id, term);
+    this.#onLeaderFound(node.status().id, term);
   }
 
-  #resign(term: Term): void {
+  #recordStepDown(term: Term): void {
     if (this.isStopping) return;
     const { node, journal, audit } = this.#parts;
     const author = audit.authorOf({ kind: "transfer" });
@@ -194,12 +196,12 @@ export class LeadershipRecorder {
     journal.share(first);
   }
 
-  #lookAtFollowers(): void {
-    const { node, journal, clock, patienceMs } = this.#parts;
+  #pollFollowers(): void {
+    const { node, journal, clock, outageThresholdMs } = this.#parts;
     const [nowMs, election] = [clock.nowMs(), this.#election];
     if (election === null) return;
     for (const [member, { silentMs, hasReplied }] of node.health.followers) {
-      const isSilent = silentMs >= patienceMs;
+      const isSilent = silentMs >= outageThresholdMs;
       // A member that has just been added, and has never run, is no outage.
       if (silentMs === Infinity || (!isSilent && !hasReplied) || isSilent === this.#isSilent.get(member))
         continue;

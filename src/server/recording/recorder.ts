@@ -6,16 +6,16 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
-import type { Recovered } from "../../engine/storage/storage.ts";
-import { callOnce, probeAll } from "../../net/probe.ts";
+import type { RecoveredStorage } from "../../engine/storage/storage.ts";
+import { callMemberOnce, probeAll } from "../../net/probe.ts";
 import { changeEvent, memberChange } from "./changes.ts";
-import { ConditionRecorder, LOOK_MS } from "./conditions.ts";
+import { ConditionRecorder, RECORDER_POLL_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberFiles } from "../files.ts";
 import type { Members } from "../../api/members.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
-import type { ServerProcess } from "../options.ts";
+import type { MemberProcess } from "../options.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { describeError } from "../../base/errors.ts";
 import { standbyState } from "../../api/native/standby-service.ts";
@@ -31,8 +31,8 @@ const SHARE_TIMEOUT_MS = 2000;
 const MAX_SHARES_IN_FLIGHT = 16;
 const RUN_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "failed"]);
 
-export class Recorder {
-  readonly #server: ServerProcess;
+export class JournalRecorder {
+  readonly #server: MemberProcess;
   readonly #files: MemberFiles;
   readonly #node: Node;
   readonly #shares = new Set<Promise<unknown>>();
@@ -42,7 +42,7 @@ export class Recorder {
   #hasEnded = false;
 
   /** Create the recorder before the log is replayed, so that it sees the changes that a crash has kept from the journal. */
-  constructor(server: ServerProcess, files: MemberFiles, node: Node, members: Members) {
+  constructor(server: MemberProcess, files: MemberFiles, node: Node, members: Members) {
     [this.#server, this.#files, this.#node] = [server, files, node];
     server.journal.share = (event) => this.#share(event);
     node.observe({
@@ -57,7 +57,7 @@ export class Recorder {
     const { unmeteredFs, recovered } = this.#files;
     const atMs = clock.nowMs() - 2;
     const isFirst = recovered.hardState.currentTerm === 0;
-    const beginning = beginningOf(recovered);
+    const beginning = firstStartEvent(recovered);
     if (
       beginning !== null &&
       !journal.events.some(({ kind, member }) => kind === "restored" && member === options.id)
@@ -75,37 +75,37 @@ export class Recorder {
         const last = earlier.findLast(({ member, kind }) => member === options.id && RUN_KINDS.has(kind));
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
-        this.#server.incidents.recall(options.id);
+        this.#server.incidents.loadFromJournal(options.id);
       },
     );
-    const patienceMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + LOOK_MS);
+    const outageThresholdMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + RECORDER_POLL_MS);
     const parts = {
       node: this.#node,
       journal,
       audit,
       clock,
       timeOfDay,
-      patienceMs,
+      outageThresholdMs,
       absentVoters: () => this.#absentVoters(),
     };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
     this.#running = { leadership, conditions };
     let standby = standbyState(machine, 0);
-    const look = (): void => {
+    const poll = (): void => {
       const before = standby;
       if (before?.isOpen !== true) standby = standbyState(machine, 0);
-      if (before !== standby && this.#ledTerm() !== null)
+      if (before !== standby && this.#termIfLeader() !== null)
         for (const event of standbyEvents(before, standby)) journal.record(event);
-      conditions.look();
-      leadership.look();
-      this.#timer = clock.setTimer(untilPollMs(clock, LOOK_MS), look);
+      conditions.poll();
+      leadership.poll();
+      this.#timer = clock.setTimer(untilPollMs(clock, RECORDER_POLL_MS), poll);
     };
-    look();
+    poll();
   }
 
-  happened(event: NodeEvent): void {
-    this.#running?.conditions.happened(event);
-    this.#running?.leadership.happened(event);
+  onNodeEvent(event: NodeEvent): void {
+    this.#running?.conditions.onNodeEvent(event);
+    this.#running?.leadership.onNodeEvent(event);
   }
 
   /** Records why the member ends: `failure`, or a clean stop for null. Only the first call counts. */
@@ -114,7 +114,7 @@ export class Recorder {
     this.#hasEnded = true;
     this.#timer?.cancel();
     this.#running.leadership.isStopping = true;
-    this.#running.conditions.look(true);
+    this.#running.conditions.poll(true);
     this.#server.journal.record(
       failure === null
         ? { kind: "stopped", text: "was stopped cleanly" }
@@ -135,7 +135,7 @@ export class Recorder {
   #recordChange(entry: Entry, { timeMs, author }: Command, event: NewEvent | null): void {
     const { journal } = this.#server;
     // Skip an entry without a timestamp, which may be years old, unless this member leads in its term.
-    if (event === null || (!timeMs && entry.term !== this.#ledTerm())) return;
+    if (event === null || (!timeMs && entry.term !== this.#termIfLeader())) return;
     const id = this.#idOf(entry, timeMs);
     const kept = journal.keep({ ...event, id, ...(timeMs ? { timeMs } : {}), ...authorFields(author) });
     if (this.#running !== null) journal.log(kept);
@@ -153,7 +153,7 @@ export class Recorder {
     const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
     if (kind === "reincarnate" && options.intent.kind === "automatic" && isNew) return;
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });
-    if (author !== null || this.#ledTerm() !== null)
+    if (author !== null || this.#termIfLeader() !== null)
       journal.record({ ...event, id: this.#idOf(entry), ...author });
   }
 
@@ -164,7 +164,7 @@ export class Recorder {
     return others.filter((_, at) => statuses[at] === null).map((member) => member.id);
   }
 
-  #ledTerm(): Term | null {
+  #termIfLeader(): Term | null {
     const { role, currentTerm } = this.#node.status();
     return role === "leader" ? currentTerm : null;
   }
@@ -179,7 +179,13 @@ export class Recorder {
     const request = { clusterId: this.#files.identity.clusterId, events: [event] };
     const others = this.#node.status().configuration.filter(({ id }) => id !== options.id);
     const share: Promise<unknown> = askAll(others, (member) =>
-      callOnce(authenticator.asServer, addresses.reached(member), "ShareEvents", request, SHARE_TIMEOUT_MS),
+      callMemberOnce(
+        authenticator.asServer,
+        addresses.reached(member),
+        "ShareEvents",
+        request,
+        SHARE_TIMEOUT_MS,
+      ),
     ).then(() => this.#shares.delete(share));
     this.#shares.add(share);
   }
@@ -189,7 +195,13 @@ export class Recorder {
  * Returns the event for a first start after a forced cluster, a recovery order or a restore, which another process may
  * have performed.
  */
-function beginningOf({ identity, hardState, snapshot, log, committed }: Recovered): NewEvent | null {
+function firstStartEvent({
+  identity,
+  hardState,
+  snapshot,
+  log,
+  committed,
+}: RecoveredStorage): NewEvent | null {
   const hasVoted = hardState.votedFor !== null || hardState.currentTerm > (snapshot?.info.position.term ?? 0);
   const hasJoined = identity.members.length === 0 || identity.incarnation !== undefined;
   if (hasVoted || hasJoined || log.entries.length > 0 || committed !== undefined) return null;

@@ -4,53 +4,53 @@ import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import type { HistoryCatalogue } from "../../backup/archive/catalogue.ts";
 import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
-import type { ArchiveReading } from "../../backup/archive/replay.ts";
-import { hasJumps } from "../../backup/archive/times.ts";
+import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
+import { hasClockJumps } from "../../backup/archive/times.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { headerOf, keyValueOf, request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { Objects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
-import { statesBetween, TruePast, type TrueState } from "./true-past.ts";
+import { statesBetween, ObservedStates, type ObservedState } from "./true-past.ts";
 
-const MESSAGE_MS = 50;
+const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */
 const RECENT_REVISIONS = 12;
 /** How long an archive may take to cover an idle period. After a partition, an agent waits up to 30 s for lost calls. */
-const NOTED_MS = 45_000;
-const NOTE_POLL_MS = 3500;
-const HARMED_OBJECTS = 4;
+const IDLE_COVERAGE_TIMEOUT_MS = 45_000;
+const IDLE_COVERAGE_POLL_MS = 3500;
+const MAX_DAMAGED_OBJECTS = 4;
 
-interface Moment {
+interface TimedState {
   readonly timeMs: number;
-  readonly state: TrueState;
+  readonly state: ObservedState;
 }
 
-export class Auditor {
-  readonly past: TruePast = new TruePast();
+export class RestoreAuditor {
+  readonly past: ObservedStates = new ObservedStates();
   readonly #site: Site;
-  readonly #moments: Moment[] = [];
+  readonly #moments: TimedState[] = [];
 
   constructor(site: Site) {
     this.#site = site;
   }
 
   /** Remembers the present time with its state. No write may be in flight. */
-  async noteMoment(): Promise<void> {
+  async recordCurrentState(): Promise<void> {
     const state = await this.read(this.#site.machines[0]);
     if (state !== null) this.#moments.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
     // A leader with a wrong clock takes timestamps from a follower's clock, which lags by one message delay.
-    await this.#site.sleep(MESSAGE_MS);
+    await this.#site.sleep(MESSAGE_DELAY_MS);
   }
 
   /** Checks that every restore either refuses, or returns the state that the cluster had at that revision or time. */
   async checkRestores(archive: SimArchive): Promise<void> {
     const { random } = this.#site.environment;
-    const reading = archive.frozen();
+    const reading = archive.openCopy();
     const present = await this.read(this.#site.machines[0]);
     await this.#restore(reading, null, null);
     await this.#checkLineage(reading);
@@ -67,15 +67,15 @@ export class Auditor {
   }
 
   /** Checks that a time after the last write becomes restorable (rule K3). No fault may be active, and no write in flight. */
-  async checkQuietTime(archive: SimArchive): Promise<void> {
+  async checkIdleTimeRestorable(archive: SimArchive): Promise<void> {
     const present = await this.read(this.#site.machines[0]);
     const timeMs = trueTimeMs(this.#site.environment.timeline);
     if (present === null) return;
-    for (let waitedMs = 0; waitedMs < NOTED_MS; waitedMs += NOTE_POLL_MS) {
-      await this.#site.sleep(NOTE_POLL_MS);
-      const reading = archive.frozen();
+    for (let waitedMs = 0; waitedMs < IDLE_COVERAGE_TIMEOUT_MS; waitedMs += IDLE_COVERAGE_POLL_MS) {
+      await this.#site.sleep(IDLE_COVERAGE_POLL_MS);
+      const reading = archive.openCopy();
       // After a jump of the clocks, a time can be ambiguous.
-      if ((await readCatalogue(reading.store)).some((history) => hasJumps(history, timeMs))) return;
+      if ((await readCatalogue(reading.store)).some((history) => hasClockJumps(history, timeMs))) return;
       for (const id of (await historiesIn(reading)).toReversed())
         if ((await this.#restore(reading, id, { kind: "time", timeMs })) === present) return;
     }
@@ -83,18 +83,18 @@ export class Auditor {
   }
 
   /** Checks restores after each recent object is damaged or deleted. Uses a copy, so that no agent repairs the object. */
-  async checkHarmedCopies(archive: SimArchive): Promise<void> {
+  async checkDamagedCopies(archive: SimArchive): Promise<void> {
     const present = await this.read(this.#site.machines[0]);
-    const latest = await this.#restore(archive.frozen(), null, null);
+    const latest = await this.#restore(archive.openCopy(), null, null);
     const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
-    for (const name of names.slice(-HARMED_OBJECTS)) {
+    for (const name of names.slice(-MAX_DAMAGED_OBJECTS)) {
       this.#site.record(`harms ${name} in a copy`);
-      const damaged = archive.frozen((copy) => copy.damage(name));
+      const damaged = archive.openCopy((copy) => copy.damage(name));
       const restored = await this.#restore(damaged, null, null);
       check("Restores are true", restored === null || restored === latest, () => {
         return `damage to ${name} changes the latest state from revision ${latest?.revision} to ${restored?.revision}`;
       });
-      const incomplete = archive.frozen((copy) => copy.objects.delete(name));
+      const incomplete = archive.openCopy((copy) => copy.objects.delete(name));
       for (const reading of [damaged, incomplete])
         await this.#checkTimes(reading, present, this.#moments.slice(-4));
     }
@@ -104,9 +104,9 @@ export class Auditor {
   async checkMixedCopies(archive: SimArchive, other: Objects): Promise<void> {
     const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
     const present = await this.read(this.#site.machines[0]);
-    for (const [name, object] of logs.slice(0, HARMED_OBJECTS)) {
+    for (const [name, object] of logs.slice(0, MAX_DAMAGED_OBJECTS)) {
       this.#site.record(`adds ${name} to a copy`);
-      const mixed = archive.frozen((copy) => copy.objects.set(name, object));
+      const mixed = archive.openCopy((copy) => copy.objects.set(name, object));
       await this.#restore(mixed, null, null);
       await this.#restore(mixed, null, {
         kind: "revision",
@@ -116,7 +116,7 @@ export class Auditor {
   }
 
   /** Checks that a restore requires an explicit history if histories differ at `revision` (rule K3). */
-  async #checkRevision(reading: ArchiveReading, revision: number): Promise<void> {
+  async #checkRevision(reading: ArchiveReadContext, revision: number): Promise<void> {
     const point: ArchivePoint = { kind: "revision", revision };
     const chosen = await this.#restore(reading, null, point);
     for (const id of (await historiesIn(reading)).slice(-2)) {
@@ -128,9 +128,9 @@ export class Auditor {
   }
 
   async #checkTimes(
-    reading: ArchiveReading,
-    present: TrueState | null,
-    moments: readonly Moment[],
+    reading: ArchiveReadContext,
+    present: ObservedState | null,
+    moments: readonly TimedState[],
   ): Promise<void> {
     for (const { timeMs, state } of moments) {
       const restored = await this.#restore(reading, null, { kind: "time", timeMs });
@@ -144,7 +144,7 @@ export class Auditor {
   }
 
   /** Checks that the last entry shared by archive and cluster is really in the cluster's past. `undo --from` relies on it. */
-  async #checkLineage(reading: ArchiveReading): Promise<void> {
+  async #checkLineage(reading: ArchiveReadContext): Promise<void> {
     const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);
     const client = new RpcClient("Backup", machine.address, authenticator.asServer);
@@ -168,8 +168,8 @@ export class Auditor {
    * operator names the right one, or one of `ids` if they are given.
    */
   async hasWrites(
-    reading: ArchiveReading,
-    present: TrueState,
+    reading: ArchiveReadContext,
+    present: ObservedState,
     untilMs: number,
     ids?: readonly (string | null)[],
   ): Promise<boolean> {
@@ -184,7 +184,7 @@ export class Auditor {
   }
 
   /** Resolves to the latest history of the running cluster that restores the present state; to null if there is none. */
-  async runningHistory(reading: ArchiveReading): Promise<HistoryCatalogue | null> {
+  async runningHistory(reading: ArchiveReadContext): Promise<HistoryCatalogue | null> {
     const present = await this.read(this.#site.machines[0]);
     if (present === null) return null;
     const own = (await readCatalogue(reading.store)).filter(
@@ -198,10 +198,10 @@ export class Auditor {
 
   /** Resolves to null if the restore refuses. */
   async #restore(
-    reading: ArchiveReading,
+    reading: ArchiveReadContext,
     id: string | null,
     point: ArchivePoint | null,
-  ): Promise<TrueState | null> {
+  ): Promise<ObservedState | null> {
     const what = `${point === null ? "the latest state" : pointText(point)} of ${id ?? reading.store.location}`;
     await using restored = await openArchivedState(reading, id, point).catch((error: unknown) => {
       this.#site.record(`cannot restore ${what}: ${String(error)}`);
@@ -219,7 +219,7 @@ export class Auditor {
   }
 
   /** Resolves to the state that a member serves; to null if it serves none. */
-  async read(machine: Machine): Promise<TrueState | null> {
+  async read(machine: SimMachine): Promise<ObservedState | null> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
     const state = this.past.find(headerOf(answer).revision, answer.messages(2).map(keyValueOf)) ?? null;
@@ -232,6 +232,6 @@ export class Auditor {
   }
 }
 
-async function historiesIn({ store }: ArchiveReading): Promise<readonly string[]> {
+async function historiesIn({ store }: ArchiveReadContext): Promise<readonly string[]> {
   return (await readCatalogue(store)).map(({ clusterId, branch }) => `${clusterId}.${branch}`);
 }

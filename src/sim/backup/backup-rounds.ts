@@ -4,14 +4,14 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
-import { Clients, type Outcomes } from "../lifecycle/clients.ts";
-import { emptyVolume, forceCluster, restoreCluster } from "../lifecycle/disasters.ts";
-import type { Undo } from "../lifecycle/fault.ts";
-import { copyVolumes, putBack, rollBackMajority } from "../lifecycle/rollback.ts";
+import { Clients, type OutcomeCounts } from "../lifecycle/clients.ts";
+import { emptyVolume, forceCluster, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
+import type { UndoFault } from "../lifecycle/fault.ts";
+import { copyVolumes, restoreVolumes, rollBackMajority } from "../lifecycle/rollback.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import { Auditor } from "./auditor.ts";
+import { RestoreAuditor } from "./auditor.ts";
 import { acceptLosses, runCheck } from "./check-command.ts";
 import { checkGapReport } from "./gap-report.ts";
 import { SimArchive } from "./sim-archive.ts";
@@ -21,20 +21,20 @@ const KEYS = 24;
 const FOREIGN_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 /** Most safeguards of an archive protect against these faults, so they are injected three times as often. */
-const FREQUENT = ["allRolledBack", "archivesMixed", "clockJump"] as const;
+const FREQUENT_FAULTS = ["allRolledBack", "archivesMixed", "clockJump"] as const;
 
 export class BackupRounds {
   readonly #site: Site;
-  readonly #outcomes: Outcomes;
+  readonly #outcomes: OutcomeCounts;
   readonly #clients: Clients;
-  readonly #auditor: Auditor;
+  readonly #auditor: RestoreAuditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
   /** The error of each wrong wall clock, by host. */
   readonly #offsetsMs = new Map<string, number>();
   #serial = 0;
 
-  constructor(site: Site, outcomes: Outcomes) {
-    [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new Auditor(site)];
+  constructor(site: Site, outcomes: OutcomeCounts) {
+    [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new RestoreAuditor(site)];
     this.#clients = new Clients(site, outcomes);
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
@@ -50,13 +50,13 @@ export class BackupRounds {
   async run(kinds: readonly BackupFault[], rounds: number): Promise<void> {
     const site = this.#site;
     const { random, faults } = site.environment;
-    const frequent = FREQUENT.filter((kind) => kinds.includes(kind));
+    const frequent = FREQUENT_FAULTS.filter((kind) => kinds.includes(kind));
     const weighted = [...kinds, ...frequent, ...frequent];
     await site.create();
     this.#archives[0].startAgent();
     await this.#write();
     for (let round = 0; round < rounds; round++) {
-      const remedies: Undo[] = [];
+      const remedies: UndoFault[] = [];
       for (const kind of new Set(random.shuffle(weighted).slice(0, random.int(1, 3)))) {
         site.record(kind);
         faults.count(kind);
@@ -69,17 +69,17 @@ export class BackupRounds {
       site.record("applies the remedies");
       for (const remedy of random.shuffle(remedies)) await remedy();
       if (random.chance(0.7)) await this.#write();
-      await this.#requireGreen();
+      await this.#requireCheckPasses();
       await checkGapReport(site, this.#auditor, this.#archives[0]);
       await this.#auditor.checkRestores(this.#archives[0]);
       faults.count("recovered");
     }
-    await this.#auditor.checkQuietTime(this.#archives[0]);
-    await this.#outliveAgent(this.#archives[0]);
+    await this.#auditor.checkIdleTimeRestorable(this.#archives[0]);
+    await this.#checkAfterAgentStops(this.#archives[0]);
   }
 
   /** Stops the backup agent permanently, perhaps while it cannot upload or read. Then writes more and checks restores. */
-  async #outliveAgent(archive: SimArchive): Promise<void> {
+  async #checkAfterAgentStops(archive: SimArchive): Promise<void> {
     const [site, auditor] = [this.#site, this.#auditor];
     const { random } = site.environment;
     await this.#write();
@@ -91,19 +91,19 @@ export class BackupRounds {
     await this.#clients.put(site.machines[0]);
     const present = await auditor.read(site.machines[0]);
     if ((await archive.endAgents("SIGTERM")) && present !== null)
-      check("Green means proven", await auditor.hasWrites(archive.frozen(), present, Infinity), () => {
+      check("Green means proven", await auditor.hasWrites(archive.openCopy(), present, Infinity), () => {
         return `the agent stops without an error, but the archive lacks revision ${present.revision}`;
       });
     await this.#write();
     await auditor.checkRestores(archive);
-    await auditor.checkHarmedCopies(archive);
+    await auditor.checkDamagedCopies(archive);
   }
 
   #runCheck(): Promise<readonly string[]> {
     return runCheck(this.#site, this.#auditor, this.#archives);
   }
 
-  async #requireGreen(): Promise<void> {
+  async #requireCheckPasses(): Promise<void> {
     const site = this.#site;
     let problems: readonly string[] = [];
     await site.until(async () => {
@@ -117,29 +117,30 @@ export class BackupRounds {
 
   /** One function per kind of fault. Each injects the fault, and returns its remedy if it needs one. */
   readonly #faults: Readonly<
-    Record<BackupFault, (archive: SimArchive) => Promise<Undo | void> | Undo | void>
+    Record<BackupFault, (archive: SimArchive) => Promise<UndoFault | void> | UndoFault | void>
   > = {
-    objectDamaged: (archive) => this.#harm(archive, (name) => archive.store.damage(name)),
-    objectMissing: (archive) => this.#harm(archive, (name) => archive.lose([name])),
-    objectUnreadable: (archive) => this.#harm(archive, (name) => archive.unreadable.add(name)),
-    archiveEmptied: (archive) => this.#harm(archive, () => archive.lose([...archive.store.objects.keys()])),
-    deletesRefused: (archive) => changed(archive, "refusesDeletes", true),
+    objectDamaged: (archive) => this.#damageRandomObject(archive, (name) => archive.store.damage(name)),
+    objectMissing: (archive) => this.#damageRandomObject(archive, (name) => archive.lose([name])),
+    objectUnreadable: (archive) => this.#damageRandomObject(archive, (name) => archive.unreadable.add(name)),
+    archiveEmptied: (archive) =>
+      this.#damageRandomObject(archive, () => archive.lose([...archive.store.objects.keys()])),
+    deletesRefused: (archive) => setWithUndo(archive, "refusesDeletes", true),
     archiveFull: (archive) => {
       // An agent skips log entries if the archive has no free space for a base snapshot.
       archive.mayHaveGap = true;
-      return changed(archive.store, "isFull", true);
+      return setWithUndo(archive.store, "isFull", true);
     },
-    archiveUnmounted: ({ store }) => changed(store, "isDown", true),
+    archiveUnmounted: ({ store }) => setWithUndo(store, "isDown", true),
     archiveSwapped: async (archive) => {
       const other = this.#site.environment.random.pick([new Map(), archive.copyObjects()]);
       await this.#write();
       const former = archive.mount(other);
       return () => void archive.mount(former);
     },
-    archiveFlaky: ({ store }) => changed(store, "failureRate", 0.3),
+    archiveFlaky: ({ store }) => setWithUndo(store, "failureRate", 0.3),
     otherKey: async (archive) => {
       await this.#restartAgent(archive, 1);
-      archive.noteHarm();
+      archive.recordDamage();
     },
     agentDown: async (archive) => {
       await archive.endAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
@@ -151,7 +152,7 @@ export class BackupRounds {
     },
     twoKeys: (archive) => {
       // The fault needs two agents: a single agent with another encryption key would be an ordinary key rotation.
-      if (archive.unattendedMs < Infinity) archive.startAgent();
+      if (archive.noAgentSinceMs < Infinity) archive.startAgent();
       archive.startAgent(FOREIGN_KEY);
       return () => this.#restartAgent(archive, 0);
     },
@@ -159,7 +160,7 @@ export class BackupRounds {
       const archive = this.#newArchive();
       this.#archives.push(archive);
       archive.startAgent();
-      return () => this.#giveUp(archive);
+      return () => this.#retireArchive(archive);
     },
     clockJump: () => {
       const { random, timeline } = this.#site.environment;
@@ -174,7 +175,7 @@ export class BackupRounds {
       machine.losePower();
       await this.#write();
       machine.start();
-      await this.#site.adopt(machine);
+      await this.#site.adoptClusterOf(machine);
     },
     allRolledBack: (archive) => this.#rollBack(archive),
     archivesMixed: (archive) => this.#rollBackWithArchive(archive),
@@ -188,7 +189,7 @@ export class BackupRounds {
       if (other !== undefined) return;
       emptyVolume(this.#site, machine);
       machine.start();
-      await this.#site.adopt(machine);
+      await this.#site.adoptClusterOf(machine);
     },
     partitioned: async () => {
       const { cutOff, machines, environment } = this.#site;
@@ -196,12 +197,12 @@ export class BackupRounds {
       await this.#write();
       await this.#runCheck();
       cutOff.clear();
-      for (const machine of machines) await this.#site.adopt(machine);
+      for (const machine of machines) await this.#site.adoptClusterOf(machine);
     },
     clusterReplaced: () => {
       const site = this.#site;
-      if (site.environment.random.chance(0.5)) return restoreCluster(site);
-      return forceCluster(site, (survivor) => site.adopt(survivor).then(() => true));
+      if (site.environment.random.chance(0.5)) return restoreSiteFromBackup(site);
+      return forceCluster(site, (survivor) => site.adoptClusterOf(survivor).then(() => true));
     },
   };
 
@@ -212,7 +213,7 @@ export class BackupRounds {
     await this.#write();
     const isAway = site.environment.random.chance(0.5);
     if (isAway) await archive.endAgents("SIGTERM");
-    await putBack(site, copies);
+    await restoreVolumes(site, copies);
     await this.#write();
     await this.#write();
     if (isAway) archive.startAgent();
@@ -226,7 +227,7 @@ export class BackupRounds {
     await this.#write();
     await archive.endAgents("SIGTERM");
     const other = archive.mount(objects);
-    await putBack(site, copies);
+    await restoreVolumes(site, copies);
     archive.startAgent();
     await this.#write();
     await this.#write();
@@ -239,20 +240,20 @@ export class BackupRounds {
     archive.startAgent();
   }
 
-  async #giveUp(archive: SimArchive): Promise<void> {
+  async #retireArchive(archive: SimArchive): Promise<void> {
     const site = this.#site;
     await archive.endAgents("SIGKILL");
     await site.sleep(1000);
     this.#archives.pop();
     const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.asServer);
     const args = { clusterId: site.clusterId, archive: archive.name };
-    await site.require("the archive is forgotten", () =>
+    await site.requireEventually("the archive is forgotten", () =>
       client.call("ForgetArchive", args, 2000).catch(nullIfExpected).then(Boolean),
     );
   }
 
   /** Applies `change` to a random object. Prefers recent objects, because restoring the latest state needs them. */
-  #harm(archive: SimArchive, change: (name: string) => void): void {
+  #damageRandomObject(archive: SimArchive, change: (name: string) => void): void {
     const { random } = this.#site.environment;
     const folder = random.pick(["/base/", "/log/", "/"]);
     const names = [...archive.store.objects.keys()].filter((name) => name.includes(folder));
@@ -260,7 +261,7 @@ export class BackupRounds {
     if (name === undefined) return;
     this.#site.record(`harms ${name}`);
     change(name);
-    archive.noteHarm();
+    archive.recordDamage();
   }
 
   /** Writes a few keys. Each value is unique, so two histories have no state in common after they diverge. */
@@ -269,9 +270,9 @@ export class BackupRounds {
     const { random } = site.environment;
     for (let left = random.int(2, 10); left > 0; left--) {
       const put = request("KV/Put", [1, `hot${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
-      const isDone = site.isGenuine(await site.call(random.pick(site.machines), put));
+      const isDone = site.isFromRealCluster(await site.call(random.pick(site.machines), put));
       this.#outcomes[isDone ? "done" : "unknown"] += 1;
-      if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.noteMoment();
+      if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.recordCurrentState();
       await site.sleep(random.skewed(5, 400));
     }
   }
@@ -285,7 +286,7 @@ export class BackupRounds {
   }
 }
 
-function changed<T, K extends keyof T>(target: T, key: K, value: T[K]): Undo {
+function setWithUndo<T, K extends keyof T>(target: T, key: K, value: T[K]): UndoFault {
   const former = target[key];
   target[key] = value;
   return () => void (target[key] = former);

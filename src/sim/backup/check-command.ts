@@ -5,7 +5,7 @@ import { clusterProblems } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { Auditor } from "./auditor.ts";
+import type { RestoreAuditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./true-past.ts";
 import { nullIfExpected } from "../../base/errors.ts";
@@ -14,8 +14,8 @@ import type { MemberStatus } from "../../net/wire/wire.ts";
 
 /** Allows for the network delay of agent reports and status responses. */
 const SLACK_MS = 500;
-const FORGET_MS = 2000;
-const SILENT_MS = 6000;
+const FORGET_TIMEOUT_MS = 2000;
+const MAX_AGENT_SILENCE_MS = 6000;
 
 /**
  * Resolves to the problems that `check` reports, or else to the archives without a test restore since their last
@@ -23,13 +23,13 @@ const SILENT_MS = 6000;
  */
 export async function runCheck(
   site: Site,
-  auditor: Auditor,
+  auditor: RestoreAuditor,
   archives: readonly SimArchive[],
 ): Promise<readonly string[]> {
   const served = await Promise.all(site.machines.map((machine) => auditor.read(machine)));
   const askedMs = site.clock.nowMs();
   const members = await memberStatuses(site);
-  const readings = new Map(archives.map((archive) => [archive, archive.frozen()]));
+  const readings = new Map(archives.map((archive) => [archive, archive.openCopy()]));
   const problems = clusterProblems(
     members,
     trueTimeMs(site.environment.timeline),
@@ -73,14 +73,14 @@ export async function runCheck(
     () => "check passes, but members serve different keys",
   );
   const unproven: string[] = [];
-  for (const [{ name, harmedMs, unattendedMs }, reading] of readings) {
+  for (const [{ name, damagedAtMs, noAgentSinceMs }, reading] of readings) {
     const status = archivesOf(members).find((each) => each.name === name);
     check(
       "Green means proven",
-      status === undefined || askedMs < unattendedMs + SILENT_MS,
+      status === undefined || askedMs < noAgentSinceMs + MAX_AGENT_SILENCE_MS,
       () => `check passes, but ${name} has no agent`,
     );
-    if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < harmedMs + SLACK_MS)
+    if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < damagedAtMs + SLACK_MS)
       unproven.push(`${name} has no new proof`);
     else {
       const untilMs = askedMs - status.lagMs - SLACK_MS;
@@ -125,7 +125,7 @@ export async function acceptLosses(site: Site): Promise<void> {
   for (const archive of archives.flatMap(({ lostHistory }) => lostHistory ?? [])) {
     site.record(`accepts the loss of ${archive}`);
     const client = new RpcClient("Backup", machine.address, site.authenticator.asServer);
-    await client.call("ForgetArchive", { clusterId, archive }, FORGET_MS).catch(nullIfExpected);
+    await client.call("ForgetArchive", { clusterId, archive }, FORGET_TIMEOUT_MS).catch(nullIfExpected);
     client.close();
   }
 }

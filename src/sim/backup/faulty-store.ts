@@ -5,7 +5,7 @@ import {
   sortedByName,
   type ObjectContent,
   type ObjectStore,
-  type StoredObject,
+  type ObjectInfo,
 } from "../../backup/objects/object-store.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
@@ -57,7 +57,7 @@ export class FaultyStore implements ObjectStore {
     yield bytes.subarray(cut);
   }
 
-  async list(prefix: string): Promise<readonly StoredObject[]> {
+  async list(prefix: string): Promise<readonly ObjectInfo[]> {
     await this.#begin("list", prefix);
     const all = Array.from(this.objects, ([name, { bytes, modifiedMs }]) => ({
       name,

@@ -1,43 +1,51 @@
 /** Checks that `raftkv check` reports exactly the gaps that an archive has (rule K7). */
 import type { Gap } from "../../backup/archive/catalogue.ts";
-import { markText } from "../../backup/archive/coverage-text.ts";
+import { archivePositionText } from "../../backup/archive/coverage-text.ts";
 import { archivesOf, archiveText } from "../../health/archives.ts";
 import { clusterNotes } from "../../health/problems.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { Auditor } from "./auditor.ts";
+import type { RestoreAuditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
 
 /** The deadline for reporting a gap: four listings. It is below the shortest retention, so a gap cannot expire unreported. */
-const REPORTED_MS = 12_000;
+const REPORT_TIMEOUT_MS = 12_000;
 const PAUSE_MS = 1000;
 
 /** Waits until `check` reports the archive's gaps correctly. No fault may be active, and no write in flight. */
-export async function checkGapReport(site: Site, auditor: Auditor, archive: SimArchive): Promise<void> {
+export async function checkGapReport(
+  site: Site,
+  auditor: RestoreAuditor,
+  archive: SimArchive,
+): Promise<void> {
   let mistake: string | null = null;
   const isRight = await site.until(async () => {
-    mistake = await mistakeOf(site, auditor, archive);
+    mistake = await findReportError(site, auditor, archive);
     if (mistake !== null) await site.sleep(PAUSE_MS);
     return mistake === null;
-  }, REPORTED_MS);
+  }, REPORT_TIMEOUT_MS);
   check("Gaps are reported", isRight, () => mistake ?? "");
 }
 
 /** Resolves to null if the report is right, or the archive does not restore the present state yet. */
-async function mistakeOf(site: Site, auditor: Auditor, archive: SimArchive): Promise<string | null> {
-  const history = await auditor.runningHistory(archive.frozen());
+async function findReportError(
+  site: Site,
+  auditor: RestoreAuditor,
+  archive: SimArchive,
+): Promise<string | null> {
+  const history = await auditor.runningHistory(archive.openCopy());
   if (history === null) return null;
   const members = await memberStatuses(site);
-  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.keptMs);
+  const sinceMs = trueTimeMs(site.environment.timeline) - Math.max(...archive.retentionsMs);
   const isKept = ({ after, before }: Gap): boolean =>
     before === null || before.timeMs > sinceMs || (after?.timeMs ?? 0) > sinceMs;
   const gap = history.gaps.findLast(isKept);
   const note = clusterNotes(members).find((text) => text.startsWith(`The archive ${archive.name} `));
   if (gap === undefined)
     return note === undefined ? null : `the kept period has no gap, but check says: ${note}`;
-  const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : markText(mark)));
+  const ends = [gap.after, gap.before].flatMap((mark) => (mark === null ? [] : archivePositionText(mark)));
   const lines = archivesOf(members)
     .filter(({ name }) => name === archive.name)
     .map(archiveText);

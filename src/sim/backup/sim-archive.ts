@@ -1,9 +1,9 @@
 /** An archive in memory, and the processes of the real agents that write it. */
 import { Authenticator } from "../../auth/identity.ts";
-import { Agent } from "../../backup/agent/agent.ts";
+import { BackupAgent } from "../../backup/agent/agent.ts";
 import { RemoteSources } from "../../backup/agent/sources.ts";
-import { proveArchive } from "../../backup/archive/proof.ts";
-import type { ArchiveReading } from "../../backup/archive/replay.ts";
+import { testRestoreArchive } from "../../backup/archive/proof.ts";
+import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { ScratchFile } from "../../backup/archive/scratch-file.ts";
 import { MissingKey } from "../../backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../backup/objects/envelope.ts";
@@ -28,14 +28,14 @@ export class SimArchive {
   /** A number that simulates the encryption key, because real encryption runs on other threads. */
   key = 0;
   /** When objects were last damaged. `check` need not report the damage before the next test restore. */
-  harmedMs = -Infinity;
+  damagedAtMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
-  unattendedMs = Infinity;
+  noAgentSinceMs = Infinity;
   /** Whether objects were removed or exchanged, or an agent has had to skip entries. */
   mayHaveGap = false;
   /** The retention period of each running agent. */
-  readonly keptMs: number[] = [];
-  readonly #agents = new Map<Agent, SimProcess>();
+  readonly retentionsMs: number[] = [];
+  readonly #agents = new Map<BackupAgent, SimProcess>();
   readonly #site: Site;
   readonly #wallMs: () => number;
 
@@ -63,7 +63,7 @@ export class SimArchive {
     const agentId = String(random.int(0, 2 ** 30));
     const keepMs = random.pick([20_000, 3_600_000, 3_600_000]);
     const store = this.#open(this.store, key, () => pause(clock, random.skewed(1, 20)));
-    const agent = new Agent({
+    const agent = new BackupAgent({
       store,
       clock,
       name: this.name,
@@ -80,12 +80,12 @@ export class SimArchive {
       intervalMs: 400,
       listEveryMs: LIST_EVERY_MS,
       proveEveryMs: 6000,
-      prove: (base) => proveArchive(readingOf(store.newHandle?.() ?? store, this.#wallMs), base),
+      prove: (base) => testRestoreArchive(readingOf(store.newHandle?.() ?? store, this.#wallMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
-    this.keptMs.push(keepMs);
-    this.unattendedMs = Infinity;
+    this.retentionsMs.push(keepMs);
+    this.noAgentSinceMs = Infinity;
     agent.run().catch(nullIfExpected).catch(fail);
   }
 
@@ -95,15 +95,15 @@ export class SimArchive {
     for (const [agent, clock] of this.#agents) {
       if (signal === "SIGTERM" && (await agent.stop().catch(nullIfExpected)) !== null) isComplete = true;
       clock.kill();
-      this.unattendedMs = clock.nowMs();
+      this.noAgentSinceMs = clock.nowMs();
     }
     this.#agents.clear();
-    this.keptMs.length = 0;
+    this.retentionsMs.length = 0;
     return isComplete;
   }
 
-  noteHarm(unseenMs: number = 0): void {
-    this.harmedMs = Math.max(this.harmedMs, this.#site.clock.nowMs() + unseenMs);
+  recordDamage(unseenMs: number = 0): void {
+    this.damagedAtMs = Math.max(this.damagedAtMs, this.#site.clock.nowMs() + unseenMs);
   }
 
   lose(names: readonly string[]): void {
@@ -121,12 +121,12 @@ export class SimArchive {
     // A new map, because an agent also notices a volume that returns.
     this.store.objects = new Map(objects);
     this.mayHaveGap = true;
-    this.noteHarm();
+    this.recordDamage();
     return former;
   }
 
   /** Returns a copy of the objects after `change`, without outages. Reading them takes no time. */
-  frozen(change?: (copy: FaultyStore) => void): ArchiveReading {
+  openCopy(change?: (copy: FaultyStore) => void): ArchiveReadContext {
     const copy = new FaultyStore();
     copy.objects = this.copyObjects();
     change?.(copy);
@@ -159,7 +159,7 @@ export class SimArchive {
             stored.key ??= key;
             // A test restore with a foreign key does not count. The agent with the right key sees the object at its
             // next listing.
-            if (key !== this.key) this.noteHarm(LIST_EVERY_MS);
+            if (key !== this.key) this.recordDamage(LIST_EVERY_MS);
             this.unreadable.delete(name);
           });
         await latency();
@@ -179,7 +179,7 @@ export class SimArchive {
   }
 }
 
-function readingOf(store: ObjectStore, wallMs: () => number): ArchiveReading {
+function readingOf(store: ObjectStore, wallMs: () => number): ArchiveReadContext {
   return { store, wallMs, directory: "memory", createScratch };
 }
 

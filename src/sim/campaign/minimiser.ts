@@ -21,7 +21,7 @@ export interface FailingRun {
 }
 
 /** Runs a seed with these settings. Returns the property that it violates, or null. */
-export type Attempt = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
+export type RunCandidate = (seed: number, settings: SimulationSettings) => Promise<Property | null>;
 
 export interface MinimisedRun {
   /** The failing seed or one of the following ones. */
@@ -41,7 +41,7 @@ const DEFAULTS: MinimiserOptions = { maxAttempts: 1000, nextSeeds: 5 };
 /** Returns the smallest run that it finds, which may be the failing run itself. */
 export async function minimise(
   failing: FailingRun,
-  attempt: Attempt,
+  attempt: RunCandidate,
   { maxAttempts, nextSeeds }: MinimiserOptions = DEFAULTS,
 ): Promise<MinimisedRun> {
   const nextOnes = Array.from({ length: nextSeeds }, (_, i) => failing.seed + 1 + i);
@@ -83,35 +83,36 @@ const LARGE_CHUNK_BYTES = 100_000;
 const PROBABILITIES: ReadonlySet<string> = new Set(["loss", "duplication", "delay", "fsyncError", "slow"]);
 
 const REDUCTIONS: readonly Reduction[] = [
-  (settings) => withEach(settings, "faultPhaseUs", shorter(settings.faultPhaseUs)),
+  (settings) => withEach(settings, "faultPhaseUs", shorterDurations(settings.faultPhaseUs)),
   (settings) => withEach(settings, "faults", fewerFaults(settings.faults)),
   (settings) => withEach(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),
-  (settings) => withEach(settings, "faultsAtOnce", lower(settings.faultsAtOnce)),
-  (settings) => withEach(settings, "servers", lower(settings.servers)),
-  (settings) => withEach(settings, "spares", settings.spares === 0 ? [] : [0, ...lower(settings.spares)]),
-  (settings) => withEach(settings, "clients", lower(settings.clients)),
-  (settings) => withEach(settings, "keys", lower(settings.keys)),
-  (settings) => withEach(settings, "watchers", zero(settings.watchers)),
-  (settings) => withEach(settings, "leaseholders", zero(settings.leaseholders)),
-  (settings) => withEach(settings, "historians", zero(settings.historians)),
-  (settings) => withEach(settings, "tenants", zero(settings.tenants)),
-  (settings) => withEach(settings, "administrators", zero(settings.administrators)),
-  (settings) => withEach(settings, "rangeClients", zero(settings.rangeClients)),
-  (settings) => withEach(settings, "contenders", zero(settings.contenders)),
+  (settings) => withEach(settings, "faultsAtOnce", smallerCounts(settings.faultsAtOnce)),
+  (settings) => withEach(settings, "servers", smallerCounts(settings.servers)),
+  (settings) =>
+    withEach(settings, "spares", settings.spares === 0 ? [] : [0, ...smallerCounts(settings.spares)]),
+  (settings) => withEach(settings, "clients", smallerCounts(settings.clients)),
+  (settings) => withEach(settings, "keys", smallerCounts(settings.keys)),
+  (settings) => withEach(settings, "watchers", zeroCandidate(settings.watchers)),
+  (settings) => withEach(settings, "leaseholders", zeroCandidate(settings.leaseholders)),
+  (settings) => withEach(settings, "historians", zeroCandidate(settings.historians)),
+  (settings) => withEach(settings, "tenants", zeroCandidate(settings.tenants)),
+  (settings) => withEach(settings, "administrators", zeroCandidate(settings.administrators)),
+  (settings) => withEach(settings, "rangeClients", zeroCandidate(settings.rangeClients)),
+  (settings) => withEach(settings, "contenders", zeroCandidate(settings.contenders)),
   (settings) => withEach(settings, "retention", settings.retention === null ? [] : [null]),
-  (settings) => withEach(settings, "batchShare", zero(settings.batchShare)),
-  (settings) => withEach(settings, "swapShare", zero(settings.swapShare)),
-  (settings) => withEach(settings, "deleteShare", zero(settings.deleteShare)),
-  (settings) => withEach(settings, "touchShare", zero(settings.touchShare)),
-  (settings) => withEach(settings, "clockDrift", zero(settings.clockDrift)),
-  (settings) => withEach(settings, "network", simpler(settings.network)),
-  (settings) => withEach(settings, "disk", simpler(settings.disk)),
+  (settings) => withEach(settings, "batchShare", zeroCandidate(settings.batchShare)),
+  (settings) => withEach(settings, "swapShare", zeroCandidate(settings.swapShare)),
+  (settings) => withEach(settings, "deleteShare", zeroCandidate(settings.deleteShare)),
+  (settings) => withEach(settings, "touchShare", zeroCandidate(settings.touchShare)),
+  (settings) => withEach(settings, "clockDrift", zeroCandidate(settings.clockDrift)),
+  (settings) => withEach(settings, "network", simplerIoSettings(settings.network)),
+  (settings) => withEach(settings, "disk", simplerIoSettings(settings.disk)),
   (settings) => withEach(settings, "snapshot", simplerSnapshots(settings)),
   (settings) => withEach(settings, "retryWindow", largerWindow(settings)),
-  (settings) => withEach(settings, "frontendRestart", zero(settings.frontendRestart)),
-  (settings) => withEach(settings, "frontends", lower(settings.frontends)),
-  (settings) => withEach(settings, "maxBatchEntries", lower(settings.maxBatchEntries)),
-  (settings) => withEach(settings, "maxInflight", lower(settings.maxInflight)),
+  (settings) => withEach(settings, "frontendRestart", zeroCandidate(settings.frontendRestart)),
+  (settings) => withEach(settings, "frontends", smallerCounts(settings.frontends)),
+  (settings) => withEach(settings, "maxBatchEntries", smallerCounts(settings.maxBatchEntries)),
+  (settings) => withEach(settings, "maxInflight", smallerCounts(settings.maxInflight)),
 ];
 
 function withEach<Name extends keyof SimulationSettings>(
@@ -123,18 +124,18 @@ function withEach<Name extends keyof SimulationSettings>(
 }
 
 /** Returns a quarter, a half and three quarters of the time, in multiples of the minimum. */
-function shorter(durationUs: number): readonly number[] {
+function shorterDurations(durationUs: number): readonly number[] {
   const steps = [0.25, 0.5, 0.75].map((share) => Math.ceil((durationUs * share) / MIN_FAULT_PHASE_US));
   return [...new Set(steps)].map((step) => step * MIN_FAULT_PHASE_US).filter((us) => us < durationUs);
 }
 
 /** Returns whole numbers from 1 to `value` - 1, in ascending order. */
-function lower(value: number): readonly number[] {
+function smallerCounts(value: number): readonly number[] {
   const candidates = [1, Math.ceil(value / 4), Math.ceil(value / 2), Math.ceil((value * 3) / 4), value - 1];
   return [...new Set(candidates)].filter((candidate) => candidate >= 1 && candidate < value);
 }
 
-function zero(probability: number): readonly number[] {
+function zeroCandidate(probability: number): readonly number[] {
   return probability === 0 ? [] : [0];
 }
 
@@ -147,7 +148,7 @@ function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
 }
 
 /** Returns the settings without one of the faults, and with a constant latency. */
-function simpler<T extends NetworkSettings | DiskSettings>(settings: T): readonly T[] {
+function simplerIoSettings<T extends NetworkSettings | DiskSettings>(settings: T): readonly T[] {
   const faults = Object.entries(settings).filter(([name, value]) => PROBABILITIES.has(name) && value !== 0);
   const withoutOne = faults.map(([name]) => Object.assign({}, settings, { [name]: 0 }));
   if (settings.latencyMaxUs <= CONSTANT_LATENCY_US) return withoutOne;

@@ -31,11 +31,13 @@ export function describeCampaign(summary: CampaignSummary): readonly string[] {
     `${"FAULT".padEnd(NAME_WIDTH)}${"SEEDS".padStart(10)}${"HAPPENED".padStart(12)}`,
     ...tally.faults.map(
       ({ kind, seeds, injected }) =>
-        `${kind.padEnd(NAME_WIDTH)}${whole(seeds).padStart(10)}${whole(injected).padStart(12)}`,
+        `${kind.padEnd(NAME_WIDTH)}${formatCount(seeds).padStart(10)}${formatCount(injected).padStart(12)}`,
     ),
     "",
     "These faults happened together in the fewest seeds:",
-    ...tally.pairs.slice(0, RARE_PAIRS).map(({ pair, seeds }) => `${whole(seeds).padStart(6)}  ${pair}`),
+    ...tally.pairs
+      .slice(0, RARE_PAIRS)
+      .map(({ pair, seeds }) => `${formatCount(seeds).padStart(6)}  ${pair}`),
     ...describeMissingFaults(tally),
     ...describeFailures(tally),
   ];
@@ -54,13 +56,18 @@ function describeNumbers({ tally, seconds }: CampaignSummary): readonly string[]
   const speed = `${seconds.toFixed(1)} s, ${(tally.seeds / Math.max(seconds, 0.001)).toFixed(1)} per second`;
   const repeated = replayed - tally.unrepeatable.length;
   const rows = [
-    ["seeds", `${whole(tally.seeds)} in ${speed}`],
-    ["events", whole(events)],
+    ["seeds", `${formatCount(tally.seeds)} in ${speed}`],
+    ["events", formatCount(events)],
     ["simulated time", `${(virtualUs / 3_600_000_000).toFixed(2)} hours`],
-    ["elections", whole(elections)],
-    ["operations", `${whole(done)} done, ${whole(unknown)} unknown, ${whole(failed)} failed`],
-    ["violations", whole(tally.violations.length)],
-    ...(replayed === 0 ? [] : [["second runs", `${whole(repeated)} of ${whole(replayed)} identical`]]),
+    ["elections", formatCount(elections)],
+    [
+      "operations",
+      `${formatCount(done)} done, ${formatCount(unknown)} unknown, ${formatCount(failed)} failed`,
+    ],
+    ["violations", formatCount(tally.violations.length)],
+    ...(replayed === 0
+      ? []
+      : [["second runs", `${formatCount(repeated)} of ${formatCount(replayed)} identical`]]),
     ["hash", tally.hash],
   ];
   return rows.map(([name = "", value = ""]) => `${name.padEnd(NAME_WIDTH)}${value}`);
@@ -78,24 +85,24 @@ function describeMissingFaults({ neverInjected, missingFaults, violations }: Tal
 
 function describeFailures({ violations, unrepeatable }: Tally): readonly string[] {
   return [
-    ...listed(
+    ...formatList(
       "FAILED: the second run of these seeds differed from the first",
       unrepeatable.map(({ seed, hash, replayHash }) => `seed ${seed}: ${hash}, then ${replayHash}`),
     ),
-    ...listed(
+    ...formatList(
       "FAILED: these seeds violated a property",
       violations.map(({ seed, violation }) => `seed ${seed}: ${violation?.property ?? ""}`),
     ),
   ];
 }
 
-function listed(heading: string, lines: readonly string[]): readonly string[] {
+function formatList(heading: string, lines: readonly string[]): readonly string[] {
   if (lines.length === 0) return [];
   const more = lines.length > MAX_LISTED ? [`  and ${lines.length - MAX_LISTED} more`] : [];
   return ["", heading, ...lines.slice(0, MAX_LISTED).map((line) => `  ${line}`), ...more];
 }
 
-function whole(number: number): string {
+function formatCount(number: number): string {
   return number.toLocaleString("en");
 }
 

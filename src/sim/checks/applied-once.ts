@@ -7,12 +7,12 @@
  * retry of call 4 must be "repeated". A retry of call 2 may also be "expired", because three calls have followed it.
  */
 import { writesOf, type Command, type RoutedCall } from "../../engine/kv/commands/command.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { describeCommand } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
 
-type Result = CommandResult["kind"];
+type Result = ApplyResult["kind"];
 
 interface Frontend {
   /** For each call that took effect: how many calls of all frontends had taken effect by then. */
@@ -21,7 +21,7 @@ interface Frontend {
   pending: number;
 }
 
-interface Possibilities {
+interface AllowedOutcomes {
   readonly refusals: readonly Result[];
   readonly mayBeNew: boolean;
 }
@@ -30,7 +30,7 @@ export class AppliedOnce {
   readonly #retryWindow: number;
   readonly #frontends = new Map<number, Frontend>();
   /** The last write under each pair (clientId, requestId). */
-  readonly #lastUnder = new Map<string, string>();
+  readonly #lastWriteByRequest = new Map<string, string>();
   #calls = 0;
   /** The entry that wrote each value. Clients never write a value twice. */
   readonly #writtenAt = new Map<string, LogIndex>();
@@ -46,7 +46,7 @@ export class AppliedOnce {
   }
 
   /** Checks the result of the command at `index`. Called once per command, in log order, when it is first applied. */
-  applied(index: LogIndex, command: Command, { kind }: CommandResult): void {
+  applied(index: LogIndex, command: Command, { kind }: ApplyResult): void {
     // A refused command counts as applied, because a retry of the same call must not run it again.
     const result = kind === "refused" ? "applied" : kind;
     // A write that an alarm refuses does not use up its client's request id: the client's retry must take effect.
@@ -68,19 +68,19 @@ export class AppliedOnce {
   allowedResults(command: Command, result: Result): readonly Result[] {
     const { kind, request, routed } = command;
     if (routed !== null) {
-      const { refusals, mayBeNew } = this.#possibilities(routed);
+      const { refusals, mayBeNew } = this.#allowedOutcomes(routed);
       if (!mayBeNew || refusals.includes(result)) return refusals;
       this.#remember(routed);
     }
     if (request === null) return ["applied"];
     const pair = `${request.clientId}/${request.requestId}`;
     const write = JSON.stringify([kind, ...writesOf(command).map(({ key, value }) => [key, value])]);
-    if (this.#lastUnder.get(pair) === write) return ["repeated"];
-    this.#lastUnder.set(pair, write);
+    if (this.#lastWriteByRequest.get(pair) === write) return ["repeated"];
+    this.#lastWriteByRequest.set(pair, write);
     return ["applied"];
   }
 
-  #possibilities({ routerId, routerCall }: RoutedCall): Possibilities {
+  #allowedOutcomes({ routerId, routerCall }: RoutedCall): AllowedOutcomes {
     const { applied, pending } = this.#frontends.get(routerId) ?? { applied: new Map(), pending: 0 };
     const order = applied.get(routerCall);
     if (routerCall < pending) return { refusals: ["repeated"], mayBeNew: false };

@@ -7,7 +7,7 @@ import type { SimulationSettings } from "../settings.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 import { check } from "./violation.ts";
 
-interface Window {
+interface InflightWindow {
   readonly name: string;
   readonly limit: number;
 }
@@ -71,7 +71,7 @@ export class BoundedQueues {
   }
 
   /** Returns the in-flight window that limits the request, or null. */
-  #windowOf(to: MemberId, request: PeerRequest): Window | null {
+  #windowOf(to: MemberId, request: PeerRequest): InflightWindow | null {
     if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;

@@ -4,7 +4,7 @@
  * applied, instead of trusting what the servers report.
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Persist } from "../../engine/raft/batch.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -12,7 +12,7 @@ import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
-import type { Recovered } from "../../engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { AppliedOnce } from "./applied-once.ts";
 import { ClientAnswers } from "./client-answers.ts";
@@ -23,7 +23,7 @@ import { ElectionSafety } from "./raft/election-safety.ts";
 import { ExpectedDisk } from "./expected-disk.ts";
 import { LeaderCompleteness } from "./raft/leader-completeness.ts";
 import { LeadershipTransfer } from "./raft/leadership-transfer.ts";
-import { LeaseTimes } from "./lease-times.ts";
+import { LeaseChecker } from "./lease-times.ts";
 import { isSameEntry, LogMatching } from "./raft/log-matching.ts";
 import { MembershipAnswers } from "./raft/membership-answers.ts";
 import { MembershipRules } from "./raft/membership.ts";
@@ -68,7 +68,7 @@ export class Checks {
   readonly membershipAnswers: MembershipAnswers;
   readonly transfer = new LeadershipTransfer(this.diskOf);
   readonly timeouts: Timeouts;
-  readonly leases: LeaseTimes;
+  readonly leases: LeaseChecker;
 
   constructor({ timeline, initial, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
     this.configurations = new Configurations(initial);
@@ -77,35 +77,35 @@ export class Checks {
     this.#appliedOnce = new AppliedOnce(retryWindow);
     this.answers = new ClientAnswers(this.#appliedOnce);
     this.timeouts = new Timeouts(timeline, this.configurations);
-    this.leases = new LeaseTimes(timeline, this.stateMachine.model, leaseSpeed);
+    this.leases = new LeaseChecker(timeline, this.stateMachine.model, leaseSpeed);
     this.#membership = new MembershipRules(this.configurations, this.diskOf, this.timeouts);
     this.membershipAnswers = new MembershipAnswers(this.committed, this.configurations);
   }
 
   /** Checks the state that server `id` recovered at its start. `damaged`: its files were damaged since it last ran. */
-  started(id: MemberId, recovered: Recovered, damaged: boolean): void {
+  started(id: MemberId, recovered: RecoveredStorage, damaged: boolean): void {
     this.#statuses.delete(id);
     this.elections.started(id);
     this.diskOf(id).recovered(recovered, damaged);
     const { members: configuration, membersFrom: index = 0 } = recovered.identity;
     this.configurations.started(id, { index, configuration });
     const { snapshot } = recovered;
-    if (snapshot !== null) this.snapshotContains(id, snapshot.info.position, snapshot.configuration);
+    if (snapshot !== null) this.checkSnapshot(id, snapshot.info.position, snapshot.configuration);
   }
 
   /** Server `id` is about to start with the files that a rebuild or a rejoin has left. Returns which of the two it was. */
-  repaired(id: MemberId, { hardState, snapshot, log }: Recovered): "rebuilt" | "rejoined" {
+  onRepaired(id: MemberId, { hardState, snapshot, log }: RecoveredStorage): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
     // In a cluster without any election so far, a server that rejoins does not abstain.
     const isNew =
       hardState.abstainsUntil !== null || (hardState.currentTerm === 1 && hardState.votedFor === id);
     if (isEmpty && isNew && hardState.hasLostEnd !== true) {
-      this.replaced(id, hardState);
+      this.onDiskReplaced(id, hardState);
       return "rejoined";
     }
     this.diskOf(id).rebuilt(hardState, snapshot?.info.position);
     const isCut = (log.entries.at(-1) ?? log.base).index < this.diskOf(id).lastIndex;
-    if (isCut && this.#isVouchedFor(id)) this.diskOf(id).lostLogEnd();
+    if (isCut && this.#otherVoterHasAllEntries(id)) this.diskOf(id).lostLogEnd();
     return "rebuilt";
   }
 
@@ -113,7 +113,7 @@ export class Checks {
    * Returns whether every leader needs the vote of one other server, which has all committed entries. Server `id` may
    * then keep voting after it has lost the end of its log (rule P17).
    */
-  #isVouchedFor(id: MemberId): boolean {
+  #otherVoterHasAllEntries(id: MemberId): boolean {
     const [other, ...more] = votersOf(this.configurations.committed).filter((voter) => voter !== id);
     if (other === undefined || more.length > 0 || this.configurations.votersOf(id).length > 2) return false;
     const { lastIndex } = this.committed;
@@ -121,7 +121,7 @@ export class Checks {
   }
 
   /** Server `id` has lost its disk and gets new files under its old id. */
-  replaced(id: MemberId, hardState: HardState): void {
+  onDiskReplaced(id: MemberId, hardState: HardState): void {
     this.configurations.forget(id);
     this.elections.replaced(id, hardState);
     this.diskOf(id).replaced(hardState);
@@ -136,13 +136,13 @@ export class Checks {
   }
 
   /** Checks the position and the members of a snapshot that server `id` writes or installs. */
-  snapshotContains(id: MemberId, position: SnapshotPosition, members: Configuration): void {
+  checkSnapshot(id: MemberId, position: SnapshotPosition, members: Configuration): void {
     this.stateMachine.checkPosition(id, position);
     this.#membership.checkSnapshot(id, position.index, members);
   }
 
   /** Called when the storage of server `id` begins a write. */
-  persisting(id: MemberId, persist: Persist, node: ObservedNode): void {
+  onPersistBegin(id: MemberId, persist: Persist, node: ObservedNode): void {
     this.elections.persisting(id, persist.hardState);
     this.diskOf(id).persisting(persist);
     for (const write of persist.writes) {
@@ -152,12 +152,12 @@ export class Checks {
   }
 
   /** Server `id` sends a request for votes only when its own vote is durable. */
-  sending(id: MemberId, request: PeerRequest): void {
+  checkRequest(id: MemberId, request: PeerRequest): void {
     if (request.kind === "requestVote") this.elections.voting(id, request, id);
   }
 
   /** Checks that the vote or the entries that a reply of server `id` acknowledges are durable. */
-  replying(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
+  checkReply(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       if (reply.voteGranted) this.elections.voting(id, request, request.candidateId);
     } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
@@ -165,24 +165,24 @@ export class Checks {
       const term = request.entries.at(-1)?.term ?? request.prevLogTerm;
       if (!reply.success) return;
       checkAccepted(id, request, reply.term);
-      this.#durability.acknowledging(id, { index, term }, reply.term < currentTerm);
+      this.#durability.checkAck(id, { index, term }, reply.term < currentTerm);
     } else if (request.kind === "snapshotChunk" && reply.kind === "snapshotChunkReply") {
       const { position } = request.info;
       if (!reply.installed) return;
       checkAccepted(id, request, reply.term);
-      this.#durability.acknowledging(id, position, reply.term < currentTerm);
+      this.#durability.checkAck(id, position, reply.term < currentTerm);
     }
   }
 
   /** Checks that a server which has handled a message of `term` is no longer in an earlier term (rule E5). */
-  sawTerm(term: Term, { id, currentTerm }: RaftStatus): void {
+  checkTermAdopted(term: Term, { id, currentTerm }: RaftStatus): void {
     check("Server invariants", currentTerm >= term, () => {
       return `server ${id} got a message of term ${term} and stays in term ${currentTerm}`;
     });
   }
 
   /** Checks a server's invariants after each of its events, and returns its status. */
-  stepped(node: ObservedNode): RaftStatus {
+  afterStep(node: ObservedNode): RaftStatus {
     const status = node.status();
     const before = this.#statuses.get(status.id);
     // Most steps change nothing that is checked.
@@ -245,23 +245,23 @@ export class Checks {
   #committedEntry(entry: Entry, { id, currentTerm }: RaftStatus): void {
     const known = this.committed.entryAt(entry.index);
     if (known !== undefined) {
-      this.stateMachine.committedAgain(id, entry, known);
+      this.stateMachine.checkSameEntry(id, entry, known);
       return;
     }
     this.committed.add(entry, currentTerm);
     this.configurations.commit(entry);
-    this.#durability.committed(id, entry, this.configurations.votersOf(id));
+    this.#durability.checkCommit(id, entry, this.configurations.votersOf(id));
   }
 
   /** Called when a server begins to apply a command. Clients may see its effects from now on. */
-  beginning(index: LogIndex, command: Command): void {
+  onApplyBegin(index: LogIndex, command: Command): void {
     const { now } = this.leases;
-    if (this.stateMachine.beginning(index, command)) this.leases.applied(command, now);
+    if (this.stateMachine.onApplyBegin(index, command)) this.leases.applied(command, now);
   }
 
   /** Checks the result of a command that server `id` has applied. */
-  applied(id: MemberId, index: LogIndex, command: Command, result: CommandResult): void {
-    this.beginning(index, command);
+  applied(id: MemberId, index: LogIndex, command: Command, result: ApplyResult): void {
+    this.onApplyBegin(index, command);
     const isFirst = this.stateMachine.applied(id, index, command, result);
     if (isFirst) this.#appliedOnce.applied(index, command, result);
   }

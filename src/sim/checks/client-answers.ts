@@ -1,7 +1,7 @@
 /** Checks responses to clients: a write is acknowledged only once committed, and a read sees all acknowledged writes. */
 import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import type { CommandResult } from "../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type { AppliedOnce } from "./applied-once.ts";
 import { check } from "./violation.ts";
@@ -21,7 +21,7 @@ export class ClientAnswers {
   }
 
   /** Server `id`, which has applied the log up to `appliedIndex`, tells a client that its write is done. */
-  acknowledging(id: MemberId, command: Command, { kind }: CommandResult, appliedIndex: LogIndex): void {
+  checkWriteAck(id: MemberId, command: Command, { kind }: ApplyResult, appliedIndex: LogIndex): void {
     for (const { key, value } of writesOf(command)) {
       const index = this.#appliedOnce.writtenAt(value);
       // A call that arrives after its client gave up counts as repeated, even if it never took effect. The answer goes
@@ -43,7 +43,7 @@ export class ClientAnswers {
    * A client begins a call of etcd's API. Returns a function for the revision of its response, which must not be before one that any client
    * had seen by now.
    */
-  calling(): (revision: Revision) => void {
+  beginCall(): (revision: Revision) => void {
     const seenBefore = this.#seenRevision;
     return (revision) => {
       check("Linearizable reads", revision >= seenBefore, () => {
@@ -57,7 +57,7 @@ export class ClientAnswers {
    * Checks that a read sees every write acknowledged before it arrived (rules L1 to L4). `acknowledgedBefore` is the
    * value of `acknowledgedIndex` at that time.
    */
-  answeringRead(id: MemberId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
+  checkRead(id: MemberId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
     check("Linearizable reads", appliedIndex >= acknowledgedBefore, () => {
       return `server ${id} answers a read with the state after entry ${appliedIndex}; entry ${acknowledgedBefore} was acknowledged before the read`;
     });

@@ -19,7 +19,7 @@ export class DurabilityRules {
    * Checks that the position which server `id` acknowledges is durable. `isStale`: the server entered a later term in the turn
    * that sends the reply, and may have truncated the entries. The reply is as harmless as one that was delayed.
    */
-  acknowledging(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
+  checkAck(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
     const disk = this.#diskOf(id);
     const isDurable = disk.holds(index, term) || (isStale && disk.everHeld(index, term));
     check("Durable before acknowledged", isDurable, () => {
@@ -34,7 +34,7 @@ export class DurabilityRules {
   }
 
   /** Checks that an entry is durable on a majority when server `id` is the first to commit it. */
-  committed(id: MemberId, { index, term }: Entry, voters: readonly MemberId[]): void {
+  checkCommit(id: MemberId, { index, term }: Entry, voters: readonly MemberId[]): void {
     const holders = voters.filter((voter) => this.#diskOf(voter).heldOnAnyDisk(index, term));
     check("Durable on a majority before committed", hasMajority(voters, new Set(holders)), () => {
       return `server ${id} committed entry ${index} of term ${term}, durable on [${holders.join()}] of [${voters.join()}]`;

@@ -3,12 +3,12 @@ import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
 import { termsOf } from "../../engine/raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
-import type { Recovered } from "../../engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
 
 /** Which entries a disk holds. */
-interface Content {
+interface DiskContent {
   /** The term of each entry, from index 1, also of entries that were discarded from the log. */
   readonly terms: readonly Term[];
   /** A durable snapshot contains the entries up to this index. */
@@ -33,7 +33,7 @@ export class ExpectedDisk {
   /** The latest hard state that the store was asked to write. It may be on the disk without having been reported. */
   #requestedHardState: HardState;
   /** The contents of earlier disks that were lost, until the server has caught up. */
-  #lostDisks: readonly Content[] = [];
+  #lostDisks: readonly DiskContent[] = [];
   /** The end of the log was lost since the last start. */
   #hasLostLogEnd = false;
 
@@ -144,7 +144,7 @@ export class ExpectedDisk {
    * If the end of the log was lost, the log may end earlier, but not before the snapshot. A server cannot notice more: only
    * a later record proves that a record was durable, and that is lost, too.
    */
-  recovered(found: Recovered, damaged: boolean): void {
+  recovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
     const { base } = log;
     const terms = termsOf(log);
@@ -167,8 +167,10 @@ export class ExpectedDisk {
    * Checks that a start finds everything that was durable, with no gap between snapshot and log (rules P1, S1, S2). If the files
    * were damaged, the newest snapshot may be missing, as long as the log holds all its entries.
    */
-  checkRecovery({ hardState, snapshot, log }: Recovered, damaged: boolean): void {
-    const isKnown = [this.#hardState, this.#requestedHardState].some((each) => isSame(each, hardState));
+  checkRecovery({ hardState, snapshot, log }: RecoveredStorage, damaged: boolean): void {
+    const isKnown = [this.#hardState, this.#requestedHardState].some((each) =>
+      isSameHardState(each, hardState),
+    );
     check("Recovery", isKnown, () => {
       return `term and vote were ${JSON.stringify(this.#hardState)}, recovered: ${JSON.stringify(hardState)}`;
     });
@@ -212,7 +214,7 @@ export class ExpectedDisk {
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
     // A term or vote that was only requested has not left the server, and may be gone.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
-    if (this.#abstainsForEnd(hardState)) this.#cutEnd(hardState);
+    if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#installing = index;
   }
@@ -221,7 +223,7 @@ export class ExpectedDisk {
    * Returns whether the server abstains from elections until its log is as up to date as before. That allows it to
    * truncate a damaged log tail (rule P17).
    */
-  #abstainsForEnd({ abstainsUntil, hasLostEnd }: HardState): boolean {
+  #abstainsForLostTail({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
     // A server that has joined or rejoined waits for a committed index, or for an entry of a later term.
     if (hasLostEnd !== true)
@@ -229,7 +231,7 @@ export class ExpectedDisk {
     return !endsBefore(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
   }
 
-  #cutEnd({ currentTerm, abstainsUntil }: HardState): void {
+  #recordTruncatedTail({ currentTerm, abstainsUntil }: HardState): void {
     this.#hardState = { ...this.#hardState, abstainsUntil };
     if (this.#requestedHardState.currentTerm === currentTerm)
       this.#requestedHardState = { ...this.#requestedHardState, abstainsUntil };
@@ -249,12 +251,12 @@ export class ExpectedDisk {
   }
 }
 
-function holds({ terms, snapshotIndex }: Content, index: LogIndex, term: Term): boolean {
+function holds({ terms, snapshotIndex }: DiskContent, index: LogIndex, term: Term): boolean {
   if (index === 0) return term === 0;
   return index <= snapshotIndex || terms[index - 1] === term;
 }
 
-function isSame(a: HardState, b: HardState): boolean {
+function isSameHardState(a: HardState, b: HardState): boolean {
   return (
     a.currentTerm === b.currentTerm &&
     a.votedFor === b.votedFor &&

@@ -12,7 +12,7 @@ export interface WatchFilter {
   readonly wantsFormer: boolean;
 }
 
-export interface WatchEvent {
+export interface ReceivedWatchEvent {
   readonly isDeletion: boolean;
   readonly pair: KeyValue;
   readonly former: KeyValue | null;
@@ -24,7 +24,7 @@ export class ExpectedEvents {
   readonly #filter: WatchFilter;
   #start: Revision;
   /** The index, in the model's history, of the first change that the watch may not have received. */
-  #place = 0;
+  #nextChangeIndex = 0;
 
   constructor(model: StoreModel, filter: WatchFilter, startRevision: Revision) {
     this.#model = model;
@@ -43,10 +43,10 @@ export class ExpectedEvents {
   }
 
   /** Throws a Violation if these are not the next events. `revision` is in their header. */
-  received(events: readonly WatchEvent[], revision: Revision): void {
+  checkEvents(events: readonly ReceivedWatchEvent[], revision: Revision): void {
     for (const event of events) {
       this.#checkEvent(event);
-      this.#place += 1;
+      this.#nextChangeIndex += 1;
     }
     const last = events.at(-1)?.pair.modRevision ?? 0;
     const following = this.#next();
@@ -58,7 +58,7 @@ export class ExpectedEvents {
   }
 
   /** Throws a Violation if a change up to `revision` is missing, or if a client that continues there would get one twice. */
-  progressed(revision: Revision): void {
+  checkProgress(revision: Revision): void {
     const missing = this.#next();
     check("Watches", missing === null || missing.modRevision > revision, () => {
       return `a watch is told that it has everything up to revision ${revision}, and lacks ${describeKeyValue(missing)}`;
@@ -78,7 +78,7 @@ export class ExpectedEvents {
     this.#start = revision;
   }
 
-  #checkEvent({ isDeletion, pair, former }: WatchEvent): void {
+  #checkEvent({ isDeletion, pair, former }: ReceivedWatchEvent): void {
     const change = this.#next();
     const [found, expected] = [describeKeyValue(pair), describeKeyValue(change)];
     check("Watches", found === expected && isDeletion === (pair.version === 0), () => {
@@ -94,7 +94,11 @@ export class ExpectedEvents {
   #next(): ModelChange | null {
     const { changes } = this.#model.history;
     const { range, wantsPuts, wantsDeletions } = this.#filter;
-    for (let change = changes[this.#place]; change !== undefined; change = changes[++this.#place]) {
+    for (
+      let change = changes[this.#nextChangeIndex];
+      change !== undefined;
+      change = changes[++this.#nextChangeIndex]
+    ) {
       const isWanted = change.version === 0 ? wantsDeletions : wantsPuts;
       if (isWanted && change.modRevision >= this.#start && contains(range, change.key)) return change;
     }

@@ -13,21 +13,21 @@ import { check } from "./violation.ts";
 const MAX_CLOCK_RATE = 1.1;
 
 /** A point in the run, as virtual time and as revision. */
-export interface Moment {
+export interface TimeAndRevision {
   readonly atUs: number;
   readonly revision: Revision;
 }
 
 /** A lease from its grant to its revocation. Clients use an id again afterwards. */
-interface Life {
+interface LeaseLifetime {
   readonly ttlSeconds: number;
-  readonly granted: Moment;
+  readonly granted: TimeAndRevision;
   /** The earliest time at which the lease may expire. */
   promisedUs: number;
   /** The earlier values of `promisedUs`, and when a renewal has replaced each. */
   readonly formerPromises: { readonly promisedUs: number; readonly replacedUs: number }[];
   /** When the lease ended, with the revision before its keys were deleted; null while it exists. */
-  ended: (Moment & { readonly hasExpired: boolean }) | null;
+  ended: (TimeAndRevision & { readonly hasExpired: boolean }) | null;
 }
 
 export interface TimeToLive {
@@ -38,12 +38,12 @@ export interface TimeToLive {
   readonly keys: readonly ByteString[] | null;
 }
 
-export class LeaseTimes {
+export class LeaseChecker {
   readonly #timeline: Timeline;
   readonly #model: StoreModel;
   /** The shortest virtual time in which a leader may count down one second of TTL. */
   readonly #secondUs: number;
-  readonly #lives = new Map<LeaseId, Life[]>();
+  readonly #lifetimes = new Map<LeaseId, LeaseLifetime[]>();
 
   constructor(timeline: Timeline, model: StoreModel, leaseSpeed: number) {
     this.#timeline = timeline;
@@ -51,21 +51,21 @@ export class LeaseTimes {
     this.#secondUs = 1_000_000 / MAX_CLOCK_RATE / leaseSpeed;
   }
 
-  get now(): Moment {
+  get now(): TimeAndRevision {
     return { atUs: this.#timeline.nowUs, revision: this.#model.revision };
   }
 
   /** Records a lease grant or revocation that a server began to apply at `moment`. */
-  applied(command: Command, moment: Moment): void {
+  applied(command: Command, moment: TimeAndRevision): void {
     if (command.kind === "grantLease") {
       const { lease, ttlSeconds } = command;
       const promisedUs = moment.atUs + ttlSeconds * this.#secondUs;
-      this.#lives.set(lease, [
-        ...this.#livesOf(lease),
+      this.#lifetimes.set(lease, [
+        ...this.#lifetimesOf(lease),
         { ttlSeconds, granted: moment, promisedUs, formerPromises: [], ended: null },
       ]);
     }
-    const life = command.kind === "revokeLease" ? this.#livesOf(command.lease).at(-1) : undefined;
+    const life = command.kind === "revokeLease" ? this.#lifetimesOf(command.lease).at(-1) : undefined;
     if (command.kind !== "revokeLease" || life === undefined) return;
     // A client's revocation carries routing ids. A revocation without them is an expiry by the leader.
     life.ended = { ...moment, hasExpired: command.routed === null };
@@ -73,9 +73,9 @@ export class LeaseTimes {
   }
 
   /** Checks a LeaseKeepAlive response. `seconds` is 0 if the lease has ended. */
-  renewed(lease: LeaseId, seconds: number, sent: Moment): void {
-    if (seconds === 0) return this.#checkLeft(lease, 0, sent, "cannot be renewed");
-    const [life, ...others] = this.#livesSince(lease, sent, seconds);
+  checkRenewal(lease: LeaseId, seconds: number, sent: TimeAndRevision): void {
+    if (seconds === 0) return this.#checkRemainingTtl(lease, 0, sent, "cannot be renewed");
+    const [life, ...others] = this.#lifetimesSince(lease, sent, seconds);
     check(
       "Leases",
       life !== undefined,
@@ -89,15 +89,15 @@ export class LeaseTimes {
   }
 
   /** Checks a LeaseTimeToLive response. */
-  told(lease: LeaseId, { seconds, ttlSeconds, keys }: TimeToLive, sent: Moment): void {
+  checkTimeToLive(lease: LeaseId, { seconds, ttlSeconds, keys }: TimeToLive, sent: TimeAndRevision): void {
     const what = `is said to have ${seconds} of ${ttlSeconds} s left`;
     const isPossible =
       seconds === -1
-        ? this.#lifeThroughout(lease, sent) === null
-        : seconds <= ttlSeconds && this.#livesSince(lease, sent, ttlSeconds).length > 0;
+        ? this.#lifetimeSpanningCall(lease, sent) === null
+        : seconds <= ttlSeconds && this.#lifetimesSince(lease, sent, ttlSeconds).length > 0;
     check("Leases", isPossible, () => `lease ${lease} ${what}, which it never had during the call`);
     // Allow one second more, because servers round the remaining TTL down.
-    this.#checkLeft(lease, seconds + 1, sent, what);
+    this.#checkRemainingTtl(lease, seconds + 1, sent, what);
     if (keys === null) return;
     const { history, revision } = this.#model;
     const sets = Array.from({ length: revision - sent.revision + 1 }, (_, n) =>
@@ -111,9 +111,9 @@ export class LeaseTimes {
   }
 
   /** Checks a LeaseLeases response from a server at `revision`. */
-  listed(leases: readonly LeaseId[], revision: Revision): void {
-    for (const lease of new Set([...leases, ...this.#lives.keys()])) {
-      const spans = this.#livesOf(lease).map(
+  checkLeaseList(leases: readonly LeaseId[], revision: Revision): void {
+    for (const lease of new Set([...leases, ...this.#lifetimes.keys()])) {
+      const spans = this.#lifetimesOf(lease).map(
         ({ granted, ended }) => [granted.revision, ended?.revision ?? Infinity] as const,
       );
       const isRight = leases.includes(lease)
@@ -127,24 +127,24 @@ export class LeaseTimes {
     }
   }
 
-  #livesOf(lease: LeaseId): readonly Life[] {
-    return this.#lives.get(lease) ?? [];
+  #lifetimesOf(lease: LeaseId): readonly LeaseLifetime[] {
+    return this.#lifetimes.get(lease) ?? [];
   }
 
   /** Returns the grants of this lease id and TTL that existed during a call sent at `sent`. */
-  #livesSince(lease: LeaseId, sent: Moment, seconds: number): readonly Life[] {
-    return this.#livesOf(lease).filter(
+  #lifetimesSince(lease: LeaseId, sent: TimeAndRevision, seconds: number): readonly LeaseLifetime[] {
+    return this.#lifetimesOf(lease).filter(
       ({ ttlSeconds, ended }) => ttlSeconds === seconds && (ended === null || ended.atUs >= sent.atUs),
     );
   }
 
-  #lifeThroughout(lease: LeaseId, sent: Moment): Life | null {
-    const life = this.#livesOf(lease).at(-1);
+  #lifetimeSpanningCall(lease: LeaseId, sent: TimeAndRevision): LeaseLifetime | null {
+    const life = this.#lifetimesOf(lease).at(-1);
     return life?.ended === null && life.granted.atUs < sent.atUs ? life : null;
   }
 
-  #checkLeft(lease: LeaseId, maxSeconds: number, sent: Moment, what: string): void {
-    const life = this.#lifeThroughout(lease, sent);
+  #checkRemainingTtl(lease: LeaseId, maxSeconds: number, sent: TimeAndRevision, what: string): void {
+    const life = this.#lifetimeSpanningCall(lease, sent);
     // A renewal that was acknowledged during the call may have been served after it.
     const promisedUs =
       (life?.formerPromises.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.promisedUs ?? 0;
@@ -152,7 +152,7 @@ export class LeaseTimes {
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
 
-  #checkExpiry(lease: LeaseId, { promisedUs, ended }: Life): void {
+  #checkExpiry(lease: LeaseId, { promisedUs, ended }: LeaseLifetime): void {
     const earlyUs = ended?.hasExpired === true ? promisedUs - ended.atUs : 0;
     check("Leases", earlyUs <= 0, () => `lease ${lease} expires ${earlyUs / 1000} ms too early`);
   }

@@ -3,9 +3,9 @@ import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { KvStateLoader } from "../../engine/kv/state/kv-state-loader.ts";
 import type { Command, PutManyCommand } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
-import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
+import { KvStateMachine, type ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -16,7 +16,7 @@ import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
 import { listsOf } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
 import type { Checks } from "./checks.ts";
@@ -30,12 +30,16 @@ export class ObservedMachine extends KvStateMachine {
   /** How often a snapshot has replaced the state, or readers lost the revisions that they had pinned against compaction. */
   setbacks = 0;
   /** The command that is being applied over several steps, if any. */
-  #begun: Command | null = null;
+  #commandInProgress: Command | null = null;
 
   readonly #faults: FaultCounter;
   readonly #leafKeys: number;
 
-  constructor(id: MemberId, checks: Checks, { settings, faults }: Pick<Environment, "settings" | "faults">) {
+  constructor(
+    id: MemberId,
+    checks: Checks,
+    { settings, faults }: Pick<SimEnvironment, "settings" | "faults">,
+  ) {
     super(settings.retryWindow, settings.store);
     this.#id = id;
     this.#checks = checks;
@@ -44,15 +48,15 @@ export class ObservedMachine extends KvStateMachine {
     this.store.index.leafKeys = settings.leafKeys;
   }
 
-  override begin(index: LogIndex, command: Command): CommandResult | null {
+  override begin(index: LogIndex, command: Command): ApplyResult | null {
     const { revision } = this;
     const result = super.begin(index, command);
     if (result !== null) {
       this.#applied(index, command, result);
       return result;
     }
-    this.#begun = command;
-    this.#checks.beginning(index, command);
+    this.#commandInProgress = command;
+    this.#checks.onApplyBegin(index, command);
     this.#faults.count("appliedInSteps");
     this.#checkUnchanged(revision);
     return null;
@@ -61,22 +65,24 @@ export class ObservedMachine extends KvStateMachine {
   /** Checks that readers see the previous revision while an entry is only partly applied (rule G8). */
   #checkUnchanged(revision: Revision): void {
     const { store } = this;
-    const seen = [...store.versionsAt(ALL_KEYS, store.revision)].filter((version) => version !== null).length;
+    const seen = [...store.versionsAt(FULL_KEY_RANGE, store.revision)].filter(
+      (version) => version !== null,
+    ).length;
     check("Revisions", store.revision === revision && seen === store.size, () => {
       return `server ${this.#id} shows a part of entry ${this.appliedIndex + 1}: ${seen} of ${store.size} keys at revision ${store.revision}`;
     });
   }
 
-  override resume(): CommandResult | null {
+  override resume(): ApplyResult | null {
     const result = super.resume();
-    const command = this.#begun;
+    const command = this.#commandInProgress;
     if (result === null || command === null) return result;
-    this.#begun = null;
+    this.#commandInProgress = null;
     this.#applied(this.appliedIndex, command, result);
     return result;
   }
 
-  #applied(index: LogIndex, command: Command, result: CommandResult): void {
+  #applied(index: LogIndex, command: Command, result: ApplyResult): void {
     const alarm = this.clusterInfo.alarms.find(({ type }) => type === CORRUPT);
     check(
       "Equal hashes",
@@ -116,7 +122,7 @@ export class ObservedMachine extends KvStateMachine {
     });
     super.restore(state);
     this.store.index.leafKeys = this.#leafKeys;
-    this.#begun = null;
+    this.#commandInProgress = null;
     this.setbacks += 1;
     this.#checks.stateMachine.checkState(this.#id, this);
   }
@@ -173,7 +179,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     scrub: () => storage.scrub(),
     fileScrubber: storage.fileScrubber,
     persist: async (persist) => {
-      checks.persisting(id, persist, node());
+      checks.onPersistBegin(id, persist, node());
       const before = storage.snapshotInfo;
       await storage.persist(persist);
       const after = storage.snapshotInfo;
@@ -184,7 +190,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       onPersisted();
     },
     prepareSnapshot: async (position, configuration) => {
-      checks.snapshotContains(id, position, configuration);
+      checks.checkSnapshot(id, position, configuration);
       const writer = await storage.prepareSnapshot(position, configuration);
       snapshots += 1;
       if (snapshots % SNAPSHOTS_PER_CHECK !== 1) return writer;
@@ -194,7 +200,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
     },
     receiveSnapshot: async (info) =>
       observeIncoming(await storage.receiveSnapshot(info), faults, (configuration) =>
-        checks.snapshotContains(id, info.position, configuration),
+        checks.checkSnapshot(id, info.position, configuration),
       ),
     saveCommitted: (...args) => storage.saveCommitted(...args),
     openPreparedSnapshot: () => storage.openPreparedSnapshot(),
@@ -281,7 +287,7 @@ export function observeTransport(
   return {
     ...transport,
     send: (to, request, settle) => {
-      checks.sending(id, request);
+      checks.checkRequest(id, request);
       if (request.kind === "timeoutNow" && server.node !== null)
         checks.transfer.askingToTakeOver(server.node, to);
       const onOutcome = queues.sending(to, request);
@@ -297,7 +303,8 @@ export function observeTransport(
         )
           checks.timeouts.responded(id, to);
         settle(reply);
-        if (server.node !== null && !server.isStopping) checks.sawTerm(termOf(reply), server.node.status());
+        if (server.node !== null && !server.isStopping)
+          checks.checkTermAdopted(termOf(reply), server.node.status());
       });
     },
     setPeers: (peers) => {

@@ -4,7 +4,7 @@
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { StoredStamp } from "../../engine/kv/store/stamp-block.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
@@ -25,7 +25,7 @@ export class StampCheck {
   readonly #timesMs: (number | undefined)[] = [];
 
   /** Called for each command of the log, in order. `made`: the revision that it has made, if any. */
-  logged(index: number, command: Command, clusterVersion: number, made: Revision | null): void {
+  recordCommand(index: number, command: Command, clusterVersion: number, made: Revision | null): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
     const isShared = [FIRST_TIME_MS, ...WRONG_TIMES_MS].some((ms) => Math.abs(timeMs - ms) < DAY_MS);
@@ -54,10 +54,10 @@ export class StampCheck {
   }
 
   /** Checks the stamps in a checkpoint of server `id` against `complete`, a reference store that has discarded nothing. */
-  saved(id: MemberId, store: RevisionStore, complete: RevisionStore): void {
+  checkCheckpoint(id: MemberId, store: RevisionStore, complete: RevisionStore): void {
     const { compactedRevision, revision, history, stamps } = store;
     const versions = [
-      ...store.versionsAt(ALL_KEYS, revision),
+      ...store.versionsAt(FULL_KEY_RANGE, revision),
       ...history.between(compactedRevision, revision),
     ];
     for (const at of new Set(versions.flatMap((version) => version?.modRevision ?? []))) {

@@ -3,7 +3,7 @@ import { hash } from "node:crypto";
 import type { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import type { Leases } from "../../engine/kv/leases.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
-import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
 /**
  * Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state, except
@@ -59,7 +59,7 @@ export function authDigest({ revision, tokenKey, users, roles }: AuthState): str
 }
 
 function keysDigest(store: RevisionStore): string {
-  const versions = [...store.versionsAt(ALL_KEYS, store.writer.reachedRevision)].filter(
+  const versions = [...store.versionsAt(FULL_KEY_RANGE, store.writer.pendingRevision)].filter(
     (each) => each !== null,
   );
   return digestOf(

@@ -5,7 +5,7 @@
  */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
-import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
+import { KvStateMachine, type ApplyResult } from "../../engine/kv/state-machine.ts";
 import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
@@ -16,9 +16,9 @@ import { hasChanges, hasHistory } from "./store-changes.ts";
 import { check } from "./violation.ts";
 import { stateDigest } from "./state-digest.ts";
 
-interface Applied {
+interface AppliedCommand {
   readonly command: Command;
-  readonly result: CommandResult["kind"];
+  readonly result: ApplyResult["kind"];
 }
 
 export class StateMachineSafety {
@@ -30,7 +30,7 @@ export class StateMachineSafety {
   readonly #revisions: string[] = [];
   /** Reference state machines, each stopped at an index whose state was compared, by descending index. */
   readonly #replays: KvStateMachine[] = [];
-  readonly #applied = new Map<LogIndex, Applied>();
+  readonly #applied = new Map<LogIndex, AppliedCommand>();
   readonly #lostAnswers = new Set<LogIndex>();
   readonly #firstVersion: number | undefined;
   readonly model: StoreModel;
@@ -51,7 +51,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` committed an entry that is in its log. Another server had committed `known` there. */
-  committedAgain(id: MemberId, entry: Entry, known: Entry): void {
+  checkSameEntry(id: MemberId, entry: Entry, known: Entry): void {
     const { index, term } = entry;
     check("State Machine Safety", known.term === term && isSameEntry(known, entry), () => {
       return `server ${id} committed entry ${index} of term ${term}, another server entry ${index} of term ${known.term}`;
@@ -91,7 +91,7 @@ export class StateMachineSafety {
     check("State Machine Safety", isAtIndex && hasHistory(store, this.model.history), () => {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
-    this.stamps.saved(id, store, this.#machine.store);
+    this.stamps.checkCheckpoint(id, store, this.#machine.store);
     if (withDigest) this.checkState(id, state);
   }
 
@@ -103,13 +103,13 @@ export class StateMachineSafety {
   }
 
   /** Applies a command to the model when the first server begins it. Returns whether it was applied now and took effect. */
-  beginning(index: LogIndex, command: Command): boolean {
+  onApplyBegin(index: LogIndex, command: Command): boolean {
     if (index !== this.#machine.appliedIndex + 1) return false;
     const { model } = this;
     const next = model.revision + 1;
     const { version } = this.#machine.clusterInfo;
     const { kind } = this.#machine.apply(index, command);
-    this.stamps.logged(index, command, version, this.#machine.revision === next ? next : null);
+    this.stamps.recordCommand(index, command, version, this.#machine.revision === next ? next : null);
     this.#record(command);
     // Trust the result on whether the command is a retry: `AppliedOnce` checks that separately.
     const isNew = kind === "applied" || kind === "refused";
@@ -132,7 +132,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` applied a command. Returns whether it is the first server to do so. */
-  applied(id: MemberId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
+  applied(id: MemberId, index: LogIndex, command: Command, { kind: result }: ApplyResult): boolean {
     const known = this.#applied.get(index);
     if (known === undefined) {
       this.#applied.set(index, { command, result });

@@ -2,7 +2,7 @@
 import { firstWhere } from "../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../../engine/kv/key-version.ts";
 import type { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import type { KeyHistory, ModelChange } from "../model/key-history.ts";
 
 type Store = KvStateMachine["store"];
@@ -21,8 +21,8 @@ export function hasHistory(store: Store, history: KeyHistory): boolean {
   return (
     hasChanges(store, history, compactedRevision) &&
     [compactedRevision, revision].every((at) => {
-      const versions = [...store.versionsAt(ALL_KEYS, at)].filter((version) => version !== null);
-      return areSame(versions, history.rangeAt(ALL_KEYS, at));
+      const versions = [...store.versionsAt(FULL_KEY_RANGE, at)].filter((version) => version !== null);
+      return areSame(versions, history.rangeAt(FULL_KEY_RANGE, at));
     })
   );
 }

@@ -17,7 +17,7 @@ interface WriteObserver {
   readonly fail: (error: unknown) => void;
 }
 
-interface Waiting {
+interface WaitingWrite {
   readonly deadlineMs: number;
   attemptMs: number;
   /**
@@ -32,11 +32,11 @@ export function observeWrites(
   writes: Pick<WriteRouting, "write">,
   { id, clock, linkTimeoutMs, fail }: WriteObserver,
 ): void {
-  const all = new Set<Waiting>();
+  const all = new Set<WaitingWrite>();
   const write = writes.write.bind(writes);
   writes.write = (command, writer) => {
     const beganMs = clock.nowMs();
-    const own: Waiting = { deadlineMs: writer.deadlineMs, attemptMs: beganMs, state: "sent" };
+    const own: WaitingWrite = { deadlineMs: writer.deadlineMs, attemptMs: beganMs, state: "sent" };
     const isAllowed = (): boolean => {
       const nowMs = clock.nowMs();
       for (const each of all)

@@ -8,7 +8,7 @@ import type { HealedCluster } from "./healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
 const REPAIR_US = 30_000_000;
-const LOOK_EVERY_US = 1_000_000;
+const POLL_INTERVAL_US = 1_000_000;
 
 /**
  * Damages several values, each at all members but one, so that no member is intact. Then a transaction compares the
@@ -26,15 +26,15 @@ export function damageValues(healed: HealedCluster): void {
   for (const { node } of healed.members) healed.outcomeOf(node.maintenance.takeSnapshot().catch(() => null));
   for (const [at, server] of servers.entries())
     for (const key of keys.toSpliced(at, 1)) damage(healed, server, valueOf(key));
-  if (random.chance(0.7)) execute(healed, comparing(keys));
+  if (random.chance(0.7)) execute(healed, comparisonTxn(keys));
   for (const server of servers.filter(() => random.chance(0.3))) {
     server.kill();
     server.start();
   }
   const endUs = timeline.nowUs + REPAIR_US + healed.catchUpUs;
-  while (!servers.every(isWhole)) {
+  while (!servers.every(isIntact)) {
     check("Damage is repaired", timeline.nowUs < endUs, () => `values stay damaged: ${healed.describe()}`);
-    healed.run(LOOK_EVERY_US);
+    healed.run(POLL_INTERVAL_US);
   }
   healed.converge("after values were repaired");
   for (const { server, node } of healed.members) {
@@ -52,7 +52,7 @@ function valueOf(key: string): string {
   return `<the value ${key}>`;
 }
 
-function isWhole({ disk, id, node }: SimServer): boolean {
+function isIntact({ disk, id, node }: SimServer): boolean {
   return node?.health.damagedValues === 0 && areFilesValid(disk, id);
 }
 
@@ -62,7 +62,7 @@ function execute(healed: HealedCluster, command: Command): boolean {
 }
 
 /** Returns a transaction that changes a key only if all values are right. */
-function comparing(keys: readonly string[]): Command {
+function comparisonTxn(keys: readonly string[]): Command {
   const compare = keys.map(
     (key) => ({ range: singleKey(key), field: "value", relation: "equal", operand: valueOf(key) }) as const,
   );

@@ -92,7 +92,7 @@ export const DISK_FAULTS = [
   "ENOSPC",
 ] as const;
 /** The operator mistakes of lifecycle/mistakes.ts. Unlike these, `OUTAGES` are enabled in every lifecycle run. */
-export const MISTAKES = [
+export const OPERATOR_MISTAKES = [
   "missingVolume",
   "emptiedVolume",
   "olderCopy",
@@ -102,7 +102,7 @@ export const MISTAKES = [
 export const OUTAGES = ["memberDown", "powerCut", "memberCutOff"] as const;
 export const LIFECYCLE_FAULTS = [
   ...DISK_FAULTS,
-  ...MISTAKES,
+  ...OPERATOR_MISTAKES,
   "forcedCluster",
   "repeatedRestore",
   "rolledBackMajority",
@@ -211,10 +211,10 @@ export const RESIZING_FAULTS = [
   "withoutPlatform",
 ] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
-export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
+export const ROUND_OUTCOMES = ["recovered", "beyondRepair"] as const;
 
 export type DiskFault = (typeof DISK_FAULTS)[number];
-export type Mistake = (typeof MISTAKES)[number];
+export type OperatorMistake = (typeof OPERATOR_MISTAKES)[number];
 export type Outage = (typeof OUTAGES)[number];
 export type BackupFault = (typeof BACKUP_FAULTS)[number];
 export type FollowFault = (typeof FOLLOW_FAULTS)[number];
@@ -228,7 +228,7 @@ export type LifecycleFault =
   | FollowFault
   | TakeoverFault
   | (typeof LIFECYCLE_FAULTS)[number];
-export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
+export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_OUTCOMES)[number];
 
 /** The faults that cut links. */
 export const PARTITIONS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
@@ -287,7 +287,7 @@ export const FAULT_KINDS = [
   ...NETWORK_FAULTS,
   ...RESIZING_FAULTS,
   ...OUTAGES,
-  ...ROUND_ENDS,
+  ...ROUND_OUTCOMES,
 ] as const;
 
 export type FaultKind = (typeof FAULT_KINDS)[number];
@@ -304,7 +304,7 @@ export const FAULT_PAIRS: readonly FaultPair[] = PAIRED_KINDS.flatMap((first, i)
 );
 
 /** Two faults form a pair if the second follows within this time. Most faults last shorter, some up to 3 s. */
-const PAIR_US = 500_000;
+const PAIR_WINDOW_US = 500_000;
 
 /** Counts how often each kind happened, and notes which ones happened together. */
 export class FaultCounter {
@@ -324,7 +324,7 @@ export class FaultCounter {
     const { nowUs } = this.#timeline;
     this.#lastUs.set(kind, nowUs);
     for (const [other, lastUs] of this.#lastUs) {
-      if (other === kind || lastUs < nowUs - PAIR_US) continue;
+      if (other === kind || lastUs < nowUs - PAIR_WINDOW_US) continue;
       const isFirst = place < PAIRED_KINDS.indexOf(other);
       this.#pairs.add(isFirst ? `${kind} + ${other}` : `${other} + ${kind}`);
     }

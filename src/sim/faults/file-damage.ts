@@ -8,7 +8,7 @@ import { votersOf, type Configuration } from "../../engine/raft/configuration.ts
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
-import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/log/log-file.ts";
+import { SECTOR_BYTES, stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import { isLogFile, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { readServer } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, encodeStateFile } from "../../engine/storage/state-file.ts";
@@ -23,7 +23,7 @@ export interface DamageParts {
 }
 
 /** Damages something. Returns what it did, for the trace; null: there was no file to damage. */
-export type Damage = (parts: DamageParts) => string | null;
+export type DamageInjector = (parts: DamageParts) => string | null;
 
 interface FileChange {
   readonly what: string;
@@ -31,12 +31,12 @@ interface FileChange {
 }
 
 /** How often a flipped bit is near the end of the log. */
-const AT_LOG_END = 0.2;
+const LOG_END_FLIP_CHANCE = 0.2;
 
 /** Flips one bit of one file. */
-export const flipBit: Damage = (parts) => {
+export const flipBit: DamageInjector = (parts) => {
   const { random } = parts;
-  if (random.chance(AT_LOG_END)) return flipBitAtLogEnd(parts);
+  if (random.chance(LOG_END_FLIP_CHANCE)) return flipBitAtLogEnd(parts);
   const path = pickFile(parts, () => true);
   return changeFile(parts, path, (bytes) => {
     // Half of the flips hit a low bit of a digit, so that the file usually still parses and only a checksum shows the
@@ -50,7 +50,7 @@ export const flipBit: Damage = (parts) => {
 };
 
 /** Flips a bit where no later record proves that the damaged one was durable. */
-export const flipBitAtLogEnd: Damage = (parts) => {
+export const flipBitAtLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
   return changeFile(parts, lastSegmentPath(parts), (bytes) =>
     withFlippedBit(bytes, bytes.length - random.skewed(1, bytes.length), random.int(0, 7)),
@@ -61,7 +61,7 @@ export const flipBitAtLogEnd: Damage = (parts) => {
  * Cuts off the end of one file. The last segment of the log is spared, because a server cannot notice what that has lost
  * (loseLogEnd).
  */
-export const truncateFile: Damage = (parts) =>
+export const truncateFile: DamageInjector = (parts) =>
   changeFile(
     parts,
     pickFile(parts, (name) => name !== lastSegment(parts)),
@@ -79,7 +79,7 @@ export const truncateFile: Damage = (parts) =>
  * Cuts off the end of the log, often within the last records, or lets whole sectors there read as NULs, as if they had
  * never been written.
  */
-export const loseLogEnd: Damage = (parts) => {
+export const loseLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
   return changeFile(parts, lastSegmentPath(parts), (bytes) => {
     const size = random.pick([
@@ -94,22 +94,22 @@ export const loseLogEnd: Damage = (parts) => {
 };
 
 /** Removes one file. */
-export const loseFile: Damage = (parts) =>
+export const loseFile: DamageInjector = (parts) =>
   removeFile(
     parts,
     pickFile(parts, () => true),
   );
 
 /** The probability that segment damage deletes a file instead of flipping a bit. */
-const LOST_SEGMENTS = 0.2;
+const SEGMENT_LOSS_CHANCE = 0.2;
 
 /** Flips a bit in a file of a value segment, or removes the file. The server may be running. */
-export const damageSegment: Damage = (parts) => {
+export const damageSegment: DamageInjector = (parts) => {
   const { disk, serverId, random } = parts;
   const [first, ...others] = valueFilePaths(disk, serverId);
   if (first === undefined) return null;
   const path = random.pick([first, ...others]);
-  if (random.chance(LOST_SEGMENTS)) return removeFile(parts, path);
+  if (random.chance(SEGMENT_LOSS_CHANCE)) return removeFile(parts, path);
   return changeFile(parts, path, (bytes) => {
     const at = random.int(0, bytes.length - 1);
     return { what: `has a flipped bit at byte ${at}`, changed: bytes.with(at, (bytes[at] ?? 0) ^ 1) };
@@ -149,7 +149,7 @@ function removeFile(parts: DamageParts, path: string | null): string | null {
  * Replaces the state file by the copy from before the last log file was begun. A server can notice that only if the log ends
  * with an entry of its present term.
  */
-export const restoreOldState: Damage = (parts) => {
+export const restoreOldState: DamageInjector = (parts) => {
   const { disk, serverId } = parts;
   const files = serverFiles(STATE_DIRECTORY, serverId);
   const content = runNow(() => readServer(disk.files, files, serverId).catch(() => null));
@@ -164,7 +164,7 @@ export const restoreOldState: Damage = (parts) => {
 };
 
 /** Replaces the disk by an empty one. */
-export const loseDisk: Damage = ({ disk }) => {
+export const loseDisk: DamageInjector = ({ disk }) => {
   disk.replace();
   return "loses its disk";
 };
@@ -217,7 +217,7 @@ function changeFile(
   const whole = path === null ? null : runNow(() => files.readFile(path));
   if (path === null || whole === null) return null;
   // Damage to the padding of the log does no harm, and no server need notice it.
-  const bytes = isLogFile(basename(path)) ? withoutPadding(whole) : whole;
+  const bytes = isLogFile(basename(path)) ? stripLogPadding(whole) : whole;
   const result = bytes.length === 0 ? null : change(bytes);
   if (result === null) return null;
   const { what, changed } = result;
@@ -278,7 +278,7 @@ export class DamagedServers {
   }
 
   /** Returns whether a majority of the voters is intact, also if server `next` is damaged as well. */
-  leaveMajority(configuration: Configuration, next: MemberId | null = null): boolean {
+  hasIntactMajority(configuration: Configuration, next: MemberId | null = null): boolean {
     const voters = votersOf(configuration);
     const intact = voters.filter((voter) => voter !== next && !this.#ids.has(voter));
     return voters.length === 0 || intact.length >= majority(voters.length);

@@ -11,7 +11,7 @@ import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const VALUE_BYTES = 400;
 /** The free space under the quota when the phase begins. */
-const ROOM_BYTES = 3 * VALUE_BYTES;
+const FREE_QUOTA_BYTES = 3 * VALUE_BYTES;
 const PHASE_REVISIONS = 8;
 
 export function fillQuota(healed: HealedCluster): void {
@@ -38,7 +38,7 @@ export function fillQuota(healed: HealedCluster): void {
     if (model.revision === revision) return;
   }
   const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
-  const quotaBytes = Math.max(...sizes) + ROOM_BYTES;
+  const quotaBytes = Math.max(...sizes) + FREE_QUOTA_BYTES;
   cluster.space.quotaBytes = quotaBytes;
 
   let puts = 0;

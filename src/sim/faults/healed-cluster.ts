@@ -1,5 +1,5 @@
 import type { Node } from "../../engine/node/node.ts";
-import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import { votersOf, type Configuration, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/raft/configurations.ts";
@@ -71,7 +71,7 @@ export class HealedCluster {
     this.converge("after healing");
     this.endAlarms();
     this.endLeases();
-    this.replaceRefused();
+    this.repairDamagedMembers();
     this.#removeEmptyMembers();
   }
 
@@ -102,7 +102,7 @@ export class HealedCluster {
    * Rebuilds or rejoins the members that refused to start with damaged files. Below cluster version 4, two such members
    * block each other.
    */
-  replaceRefused(): void {
+  repairDamagedMembers(): void {
     for (const { id } of this.configuration) {
       const server = this.cluster.servers[id];
       if (server?.state.kind !== "refused") continue;
@@ -159,7 +159,7 @@ export class HealedCluster {
   }
 
   /** Asks a server for a membership change. Returns null if it does not answer in time. */
-  change(asked: NodeOfServer | null, change: ConfigurationChange): ChangeOutcome | null {
+  change(asked: NodeOfServer | null, change: ConfigurationChange): ConfigurationChangeOutcome | null {
     if (asked === null) return null;
     return this.outcomeOf(this.cluster.checks.membershipAnswers.ask(asked.server, change));
   }
@@ -221,7 +221,7 @@ export class HealedCluster {
    * after `what`.
    */
   converge(what: string): void {
-    this.#agree(what);
+    this.#awaitConvergence(what);
     const { watchers } = this.#parts;
     const areComplete = (): boolean => watchers.every((watcher) => watcher.isComplete);
     if (areComplete()) return;
@@ -232,10 +232,10 @@ export class HealedCluster {
       return `a watch misses changes ${(allowedUs / 1e6).toFixed(1)} s after all servers have agreed`;
     });
     for (const watcher of watchers) watcher.reliableServers = null;
-    this.#agree(what);
+    this.#awaitConvergence(what);
   }
 
-  #agree(what: string): void {
+  #awaitConvergence(what: string): void {
     const allowedUs = CONVERGENCE_US + this.catchUpUs;
     // Test once more at the end: `runUntil` tests only after server events, but the last event may be a client's.
     const agreeWithin = (durationUs: number): boolean =>

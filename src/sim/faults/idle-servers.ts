@@ -8,7 +8,7 @@
  *   it accepts as many calls at once as its limits allow, and no more (rule I3)
  *   it takes a snapshot whenever it is asked for one
  */
-import type { Retention } from "../../base/config/retention.ts";
+import type { AutoCompactionRetention } from "../../base/config/retention.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { SEGMENTS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { encodeCommand } from "../../engine/kv/commands/command-codec.ts";
@@ -178,7 +178,7 @@ function checkHistories(healed: HealedCluster): void {
 }
 
 /** The leader must compact what is older than the retention. */
-function checkRetention(healed: HealedCluster, retention: Retention): void {
+function checkRetention(healed: HealedCluster, retention: AutoCompactionRetention): void {
   const { model } = healed.cluster.checks.stateMachine;
   const due = model.revision - (retention.mode === "revision" ? retention.revisions : 0);
   const isCompacted = healed.runUntil(2 * CONVERGENCE_US, () => Math.max(1, model.compactedRevision) >= due);

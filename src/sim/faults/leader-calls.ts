@@ -15,7 +15,7 @@ interface PendingCall {
 export class LeaderCalls {
   readonly #cluster: SimCluster;
   readonly #pending = new Set<PendingCall>();
-  #over = false;
+  #isStopped = false;
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
@@ -23,7 +23,7 @@ export class LeaderCalls {
 
   /** Makes no new calls, and passes on no more answers. Whatever waits for one is abandoned. */
   end(): void {
-    this.#over = true;
+    this.#isStopped = true;
   }
 
   /** Whether a running server has not answered yet. */
@@ -44,17 +44,17 @@ export class LeaderCalls {
   ask<T>(action: (server: SimServer, node: Node) => Promise<T>): Promise<T | null> {
     const { network, timeline, fail } = this.#cluster;
     const leader = this.findLeader();
-    if (leader === null || this.#over) return Promise.resolve(null);
+    if (leader === null || this.#isStopped) return Promise.resolve(null);
     const { server } = leader;
     const { promise, resolve } = Promise.withResolvers<T | null>();
     const settle = (answer: T | null): void => {
-      if (!this.#over) resolve(answer);
+      if (!this.#isStopped) resolve(answer);
     };
     timeline.schedule(TIMEOUT_US, () => settle(null));
     network.sendForClient(() => {
       if (server.node === null) return;
       server.process.input(0, () => {
-        if (server.node === null || this.#over) return;
+        if (server.node === null || this.#isStopped) return;
         const call = { server, state: server.state };
         this.#pending.add(call);
         action(server, server.node)

@@ -6,7 +6,7 @@
  *   a server is removed while it is down, or soon after it was replaced
  *   a leader is lost during a change, and the next leader makes another one
  */
-import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import {
   memberOf,
   type ChangeRefusal,
@@ -40,7 +40,7 @@ const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
 /** The changes that the simulated operator makes. "move" is left out because simulated servers have no real addresses. */
 type Change = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** For each kind of change, the refusal which means that the change has already been made. */
-const MADE_BEFORE: Readonly<Record<Change["kind"], ChangeRefusal>> = {
+const ALREADY_DONE_REFUSALS: Readonly<Record<Change["kind"], ChangeRefusal>> = {
   add: "member",
   promote: "voter",
   remove: "unknownMember",
@@ -69,7 +69,7 @@ export class MembershipActions {
   readonly #replaced = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
   #latestTerm = Infinity;
-  #over = false;
+  #isStopped = false;
 
   constructor({ cluster, damaged, leaders, loseDisk }: MembershipParts) {
     this.#cluster = cluster;
@@ -81,7 +81,7 @@ export class MembershipActions {
 
   /** Abandons all sequences at their next step: no server may be stopped or lose its files from now on. */
   end(): void {
-    this.#over = true;
+    this.#isStopped = true;
   }
 
   /** Starts a random change or sequence, beside the one that is in progress. */
@@ -127,7 +127,7 @@ export class MembershipActions {
   replaced(server: SimServer): void {
     const { random, settings, fail } = this.#cluster;
     this.#replaced.add(server.id);
-    if (!this.#over && settings.faults.includes("membership") && random.chance(0.9))
+    if (!this.#isStopped && settings.faults.includes("membership") && random.chance(0.9))
       this.#removeForAWhile(server).catch(fail);
   }
 
@@ -177,7 +177,7 @@ export class MembershipActions {
     const { random, servers } = this.#cluster;
     const first: Change = { kind: "remove", id: member.id };
     void this.#leaders.ask((server) => {
-      this.#later(random.skewed(0, LOSS_DELAY_US), () => this.#lose(server));
+      this.#later(random.skewed(0, LOSS_DELAY_US), () => this.#disruptLeader(server));
       return this.#changeAt(server, first);
     });
     await this.#pause(2 * MIN_ABSENCE_US);
@@ -186,7 +186,7 @@ export class MembershipActions {
   }
 
   /** Kills, pauses or cuts off a leader for a while. */
-  #lose(leader: SimServer): void {
+  #disruptLeader(leader: SimServer): void {
     const { random, network, servers } = this.#cluster;
     const absenceUs = random.int(MIN_ABSENCE_US, MAX_ABSENCE_US);
     switch (random.pick(["kill", "pause", "cut"])) {
@@ -209,20 +209,21 @@ export class MembershipActions {
       const outcome = await this.#leaders.ask((server) => this.#changeAt(server, change));
       if (outcome?.kind === "done") return true;
       if (outcome?.kind !== "refused") continue;
-      if (!RETRYABLE.has(outcome.why)) return outcome.why === MADE_BEFORE[change.kind];
+      if (!RETRYABLE.has(outcome.why)) return outcome.why === ALREADY_DONE_REFUSALS[change.kind];
     }
     return false;
   }
 
   /** Returns null if the change would leave too few intact copies of the data. */
-  async #changeAt(server: SimServer, change: Change): Promise<ChangeOutcome | null> {
+  async #changeAt(server: SimServer, change: Change): Promise<ConfigurationChangeOutcome | null> {
     const { random, checks, record } = this.#cluster;
     const { configuration = [], currentTerm = 0 } = server.node?.status() ?? {};
-    if (!this.#damaged.leaveMajority(changed(configuration, change))) return null;
+    if (!this.#damaged.hasIntactMajority(configurationAfter(configuration, change))) return null;
     const answer = checks.membershipAnswers.ask(server, change);
     // Sometimes another operator asks for another change at the same time.
     const other: Change = { kind: "remove", id: server.id };
-    const isRivalled = random.chance(0.1) && this.#damaged.leaveMajority(changed(configuration, other));
+    const isRivalled =
+      random.chance(0.1) && this.#damaged.hasIntactMajority(configurationAfter(configuration, other));
     const rival = isRivalled ? checks.membershipAnswers.ask(server, other) : null;
     const outcome = await answer;
     const why = outcome !== null && "why" in outcome ? ` (${outcome.why})` : "";
@@ -256,13 +257,13 @@ export class MembershipActions {
 
   #later(delayUs: number, action: () => void): void {
     this.#cluster.timeline.schedule(delayUs, () => {
-      if (!this.#over) action();
+      if (!this.#isStopped) action();
     });
   }
 }
 
 /** Returns the configuration after a change. A server that is only added does not vote, so "add" changes nothing here. */
-function changed(configuration: Configuration, { kind, id }: Change): Configuration {
+function configurationAfter(configuration: Configuration, { kind, id }: Change): Configuration {
   if (kind === "add") return configuration;
   if (kind === "remove") return configuration.filter((member) => member.id !== id);
   return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));

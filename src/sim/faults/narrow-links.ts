@@ -14,7 +14,7 @@ export function narrowLinks(healed: HealedCluster): void {
   const { currentTerm, lastLogIndex } = node.status();
   const what = `the links of server ${server.id}, the leader, are narrow`;
   healed.beginPhase(`${what}: it must commit a large put`);
-  network.narrow(server.id, VALUE.length / TRANSFER_SECONDS);
+  network.throttle(server.id, VALUE.length / TRANSFER_SECONDS);
   void node.execute({ kind: "put", key: "end", value: VALUE, request: null, routed: null });
   const leads = (): boolean => node.status().role === "leader" && node.status().currentTerm === currentTerm;
   const isCommitted = (): boolean => node.status().commitIndex > lastLogIndex;

@@ -64,7 +64,7 @@ export class OperatorActions {
     const before = Math.max(node.appliedIndex, acknowledged);
     node.maintenance
       .takeSnapshot()
-      .then(({ position }) => checks.answers.answeringRead(id, before, position.index))
+      .then(({ position }) => checks.answers.checkRead(id, before, position.index))
       .catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) fail(error);
       });

@@ -14,7 +14,7 @@ import {
   loseLogEnd,
   restoreOldState,
   truncateFile,
-  type Damage,
+  type DamageInjector,
 } from "./file-damage.ts";
 import { OperatorActions } from "./operator-actions.ts";
 
@@ -22,13 +22,13 @@ import { OperatorActions } from "./operator-actions.ts";
 const MIN_DURATION_US = 50_000;
 const MAX_DURATION_US = 3_000_000;
 /** The window within which simultaneous faults begin. Most faults last longer, so they overlap. */
-const AT_ONCE_US = 200_000;
+const OVERLAP_WINDOW_US = 200_000;
 /** How long after a crash point the server crashes, at most. */
 const CRASH_DELAY_US = 50_000;
 /** A full disk has at most this much free space left. */
 const MAX_FREE_BYTES = 2000;
 /** How often the disks of all servers fill up together, as if they were one. */
-const ALL_DISKS_FULL = 0.2;
+const ALL_DISKS_FULL_CHANCE = 0.2;
 
 export class RandomFaults {
   readonly #cluster: SimCluster;
@@ -36,7 +36,7 @@ export class RandomFaults {
   readonly #operator: OperatorActions;
   /** The next server that reaches one of these points crashes there. */
   readonly #armedCrashPoints = new Set<CrashPoint>();
-  #over = false;
+  #isStopped = false;
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
@@ -48,7 +48,7 @@ export class RandomFaults {
 
   /** Injects no more faults, and repairs everything but damaged files. */
   end(): void {
-    this.#over = true;
+    this.#isStopped = true;
     this.#operator.end();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
@@ -70,11 +70,11 @@ export class RandomFaults {
   }
 
   /** A server refused to start with its damaged files. It tries again and again to get usable ones. */
-  refused(server: SimServer): void {
+  onStartRefused(server: SimServer): void {
     this.#later(() => {
       if (server.state.kind !== "refused") return;
       void server.repair();
-      this.refused(server);
+      this.onStartRefused(server);
     });
   }
 
@@ -84,9 +84,9 @@ export class RandomFaults {
   }
 
   /** A server has reached a crash point. If it is armed, the server crashes now or a little later, or its disk is full. */
-  reached(server: SimServer, point: CrashPoint): void {
+  onCrashPoint(server: SimServer, point: CrashPoint): void {
     const { timeline, random, faults, settings } = this.#cluster;
-    if (this.#over || !this.#armedCrashPoints.delete(point)) return;
+    if (this.#isStopped || !this.#armedCrashPoints.delete(point)) return;
     faults.count("crashPoint");
     if (settings.faults.includes("diskFull") && random.chance(0.5)) {
       this.#fillDisk(server, 0);
@@ -99,7 +99,7 @@ export class RandomFaults {
   }
 
   #crash(server: SimServer): void {
-    if (this.#over) return;
+    if (this.#isStopped) return;
     if (this.#cluster.random.chance(0.3)) server.kill();
     else server.losePower();
     if (this.#cluster.random.chance(0.5)) server.start();
@@ -111,21 +111,21 @@ export class RandomFaults {
     const [first, ...others] = settings.faults;
     if (first === undefined) return;
     timeline.schedule(random.int(1, 2 * settings.faultEveryUs), () => {
-      if (this.#over) return;
+      if (this.#isStopped) return;
       const target = random.pick(servers);
       this.#begin(random.pick([first, ...others]), target);
       for (let i = 1; i < settings.faultsAtOnce; i += 1) {
         // Half of the extra faults hit the same server, so that it is killed while it stops, for example.
         const server = random.chance(0.5) ? target : random.pick(servers);
         const kind = random.pick([first, ...others]);
-        timeline.schedule(random.skewed(0, AT_ONCE_US), () => this.#begin(kind, server));
+        timeline.schedule(random.skewed(0, OVERLAP_WINDOW_US), () => this.#begin(kind, server));
       }
       this.#scheduleNext();
     });
   }
 
   #begin(kind: RandomFault, server: SimServer): void {
-    if (!this.#over && this.#inject(kind, server)) this.#cluster.faults.count(kind);
+    if (!this.#isStopped && this.#inject(kind, server)) this.#cluster.faults.count(kind);
   }
 
   /** Returns whether the fault happened. Crash points and full disks are counted later, when they have an effect. */
@@ -170,14 +170,14 @@ export class RandomFaults {
       case "truncation":
         return this.#damage(server, truncateFile);
       case "logEndLost": {
-        const isLost = this.#isLogSpare(server) && this.#damage(server, loseLogEnd);
+        const isLost = this.#isLogOnOtherMajority(server) && this.#damage(server, loseLogEnd);
         if (isLost) checks.diskOf(server.id).lostLogEnd();
         return isLost;
       }
       case "diskLost":
         return this.#damage(server, random.pick([loseFile, loseDisk, restoreOldState]));
       case "diskFull":
-        for (const each of random.chance(ALL_DISKS_FULL) ? servers : [server])
+        for (const each of random.chance(ALL_DISKS_FULL_CHANCE) ? servers : [server])
           this.#fillDisk(each, random.skewed(0, MAX_FREE_BYTES));
         return false;
       case "membership":
@@ -248,7 +248,7 @@ export class RandomFaults {
    * Returns whether the last durable entry of the server, and so its whole log, is also on intact disks of a majority. Raft
    * tolerates only then that a server forgets entries and still votes.
    */
-  #isLogSpare({ id }: SimServer): boolean {
+  #isLogOnOtherMajority({ id }: SimServer): boolean {
     const { checks } = this.#cluster;
     if (checks.configurations.dependOnLog(id)) return false;
     const { lastIndex, lastTerm } = checks.diskOf(id);
@@ -264,11 +264,11 @@ export class RandomFaults {
    * Kills the server, damages its files and starts it again. Returns false if too many servers are damaged already, or if
    * there was nothing to damage.
    */
-  #damage(server: SimServer, damage: Damage, { whileRunning = false } = {}): boolean {
+  #damage(server: SimServer, damage: DamageInjector, { whileRunning = false } = {}): boolean {
     const { random, record, checks } = this.#cluster;
     const { id } = server;
     if (server.state.kind === "empty") return false;
-    const isAllowed = checks.configurations.inUse.every((each) => this.#damaged.leaveMajority(each, id));
+    const isAllowed = checks.configurations.inUse.every((each) => this.#damaged.hasIntactMajority(each, id));
     if (!isAllowed) return false;
     if (!whileRunning) server.kill();
     const what = damage({ disk: server.disk, serverId: id, random });
@@ -284,7 +284,7 @@ export class RandomFaults {
   #later(action: () => void): void {
     const { timeline, random } = this.#cluster;
     timeline.schedule(random.skewed(MIN_DURATION_US, MAX_DURATION_US), () => {
-      if (!this.#over) action();
+      if (!this.#isStopped) action();
     });
   }
 }

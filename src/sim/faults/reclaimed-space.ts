@@ -1,5 +1,5 @@
 import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
-import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
 import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { check } from "../checks/violation.ts";
 import { valueFileBytes } from "./file-damage.ts";
@@ -8,13 +8,13 @@ import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const NO_IDS = { request: null, routed: null } as const;
 /** Everything but the keys of the clients whose history must be linearizable. */
-const DELETED = [
+const DELETED_RANGES = [
   { start: "\0", end: "k" },
   { start: "l", end: null },
 ] as const;
 /** The allowed ratio of file size to live data. A segment is garbage-collected when a third of it is dead. */
-const MAX_FACTOR = 1.5;
-const LOOK_EVERY_US = 200_000;
+const MAX_SPACE_AMPLIFICATION = 1.5;
+const POLL_INTERVAL_US = 200_000;
 
 /** After keys are deleted and compacted, their disk space comes back without further writes (rule G5). */
 export function reclaimSpace(healed: HealedCluster): void {
@@ -25,7 +25,7 @@ export function reclaimSpace(healed: HealedCluster): void {
   const segmentBytes = Math.max(cluster.settings.store.segmentBytes, ...sizes().map((size) => size / 64));
   healed.beginPhase("most keys are deleted: their disk space must come back");
   const writes = [
-    ...DELETED.map((range) =>
+    ...DELETED_RANGES.map((range) =>
       leader.node.execute({
         kind: "operation",
         operation: { kind: "delete", range, wantsFormer: false },
@@ -37,7 +37,7 @@ export function reclaimSpace(healed: HealedCluster): void {
   healed.outcomeOf(Promise.all(writes));
   const { revision } = model;
   healed.outcomeOf(leader.node.execute({ kind: "compact", revision, ...NO_IDS }));
-  const live = model.history.rangeAt(ALL_KEYS, revision);
+  const live = model.history.rangeAt(FULL_KEY_RANGE, revision);
   // A live key also retains the block that stores its revision's time and author, so count those blocks.
   const { state } = leader.server;
   const stampBytes = (start: number): number =>
@@ -47,7 +47,7 @@ export function reclaimSpace(healed: HealedCluster): void {
     live.reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0) +
     blocks.values().reduce((sum, start) => sum + stampBytes(start), 0);
   // The segment with the last change stays, and so does the one that is being filled with collected values.
-  const maxBytes = MAX_FACTOR * liveBytes + 2 * segmentBytes;
+  const maxBytes = MAX_SPACE_AMPLIFICATION * liveBytes + 2 * segmentBytes;
   // A transfer to a member that has stayed down keeps the files of its snapshot while it waits.
   const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs + heldUs;
@@ -55,6 +55,6 @@ export function reclaimSpace(healed: HealedCluster): void {
     check("Bounded files", cluster.timeline.nowUs < endUs, () => {
       return `${liveBytes} bytes are live, and the segments of the members take ${sizes().join(", ")} bytes`;
     });
-    healed.run(LOOK_EVERY_US);
+    healed.run(POLL_INTERVAL_US);
   }
 }

@@ -3,7 +3,7 @@ import { DEFAULT_TUNING } from "../../engine/kv/store/tuning.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { operate } from "../world/clients/judged-calls.ts";
+import { checkedOperation } from "../world/clients/judged-calls.ts";
 import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
@@ -42,7 +42,7 @@ export function slowDownReads(healed: HealedCluster): void {
     const client = new DirectClient("reader of a slow disk", cluster, [server], 2 * allowedUs);
     const ranges = Array.from({ length: RANGES }, () => plainRange(keysWithPrefix("r/")));
     server.disk.readUs = READ_US;
-    operate(client, { ...fill, success: ranges }).catch(cluster.fail);
+    checkedOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
     const isAnswered = healed.runUntil(allowedUs, () => client.idle);
     server.disk.readUs = 0;
     healed.runUntil(CONVERGENCE_US, () => !clock.isBlocked);

@@ -4,16 +4,16 @@
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { operate } from "../world/clients/judged-calls.ts";
+import { checkedOperation } from "../world/clients/judged-calls.ts";
 import { RandomOperations } from "../world/clients/random-operations.ts";
 import { readSome } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
 /** The probability of this phase in runs whose reads take only a few keys per step. */
-const SHARE = 0.5;
+const PHASE_CHANCE = 0.5;
 /** The probability that the history limits are lifted during the phase. */
-const UNLIMITED = 0.8;
+const UNLIMITED_HISTORY_CHANCE = 0.8;
 const ROUNDS = 8;
 const READS_PER_ROUND = 3;
 const WATCHES = 10;
@@ -23,7 +23,7 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const { random, settings, checks, fail } = cluster;
   if (leader === null || settings.rangeClients === 0 || settings.store.stepKeys >= 10) return;
   const { server } = random.pick([leader, ...healed.voters]);
-  if (server.state.kind !== "running" || !random.chance(SHARE)) return;
+  if (server.state.kind !== "running" || !random.chance(PHASE_CHANCE)) return;
   healed.beginPhase(`server ${server.id} reads slowly while keys are compacted: its answers must stay right`);
   const { busyClock } = server.state.services;
   const client = new DirectClient("slow reader", cluster, [server], CONVERGENCE_US);
@@ -32,12 +32,13 @@ export function compactUnderReaders(healed: HealedCluster): void {
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
   // Usually lift the history limits. They would force most readers to release their pinned revisions.
-  if (random.chance(UNLIMITED)) Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
+  if (random.chance(UNLIMITED_HISTORY_CHANCE))
+    Object.assign(cluster.history, { revisions: Infinity, bytes: Infinity });
   for (let round = 0; round < ROUNDS; round += 1) {
     commit({ kind: "operation", operation: operations.fill(0.8) });
     busyClock.turnUs = healed.replicationUs * random.pick([0.02, 0.1, 0.5, 4]);
     for (let read = 0; read < READS_PER_ROUND; read += 1) readSome(client, operations).catch(fail);
-    operate(client, operations.exchange()).catch(fail);
+    checkedOperation(client, operations.readAndDelete()).catch(fail);
     healed.run(random.int(1, 3 * healed.replicationUs));
     commit({ kind: "operation", operation: random.chance(0.3) ? operations.delete() : operations.fill(0.5) });
     commit({ kind: "compact", revision: checks.stateMachine.model.revision });

@@ -68,23 +68,23 @@ import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
 import { skipForwardedWrite } from "./targeted/skipped-write.ts";
 
 /** The share of the runs in which a follower loses its disk or files. It may take long to send it everything. */
-const LOST_DISKS = 0.2;
-const STALLED_DISKS = 0.1;
-const USELESS_LEADERS = 0.15;
-const DAMAGED_MAJORITIES = 0.3;
-const NARROW_LINKS = 0.1;
-const FULL_STORES = 0.1;
-const SLOW_READS = 0.15;
+const LOST_DISK_CHANCE = 0.2;
+const STALLED_DISK_CHANCE = 0.1;
+const DISABLED_LEADER_CHANCE = 0.15;
+const DAMAGED_MAJORITY_CHANCE = 0.3;
+const THROTTLED_LINKS_CHANCE = 0.1;
+const FULL_STORE_CHANCE = 0.1;
+const SLOW_READS_CHANCE = 0.15;
 /** The share of the runs in which the files of all running members are damaged. */
-const ROTTING_FILES = 0.2;
+const BIT_ROT_CHANCE = 0.2;
 /** The share of the runs in which clients fill the quota. */
-const FULL_QUOTAS = 0.3;
+const FULL_QUOTA_CHANCE = 0.3;
 /** The share of the runs in which clients reach the limits of a prefix. */
-const REACHED_LIMITS = 0.4;
+const REACH_LIMITS_CHANCE = 0.4;
 /** The share of the runs in which two leaders are lost. */
-const TWO_LOST_LEADERS = 0.5;
+const TWO_LOST_LEADERS_CHANCE = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
-const LEADER_PAUSES = 0.3;
+const LEADER_PAUSE_CHANCE = 0.3;
 
 const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
   disturbFollowers,
@@ -131,24 +131,24 @@ function* drawFaults(random: Random): Generator<TargetedFault> {
   yield "takeSnapshotOnFullDisk";
   yield "fillLeadersDisk";
   yield "makeTargetedMembershipChanges";
-  if (random.chance(LOST_DISKS)) yield "loseFollowersDisk";
-  if (random.chance(TWO_LOST_LEADERS)) yield "loseTwoLeaders";
-  if (random.chance(LEADER_PAUSES)) yield "pauseLeader";
+  if (random.chance(LOST_DISK_CHANCE)) yield "loseFollowersDisk";
+  if (random.chance(TWO_LOST_LEADERS_CHANCE)) yield "loseTwoLeaders";
+  if (random.chance(LEADER_PAUSE_CHANCE)) yield "pauseLeader";
   else yield "killLeader";
   yield "restartOnSlowDisk";
   yield "repeatForgottenCalls";
   yield "serveWaitingClients";
   yield "compactUnderReaders";
   yield "checkIdleServers";
-  if (random.chance(FULL_QUOTAS)) yield "fillQuota";
-  if (random.chance(USELESS_LEADERS)) yield "disableLeader";
-  if (random.chance(STALLED_DISKS)) yield "stallDisk";
-  if (random.chance(NARROW_LINKS)) yield "narrowLinks";
-  if (random.chance(ROTTING_FILES)) yield "rotFiles";
-  if (random.chance(SLOW_READS)) yield "slowDownReads";
-  if (random.chance(DAMAGED_MAJORITIES)) yield "damageMajority";
-  if (random.chance(FULL_STORES)) yield "fillWithStore";
-  else if (random.chance(REACHED_LIMITS)) yield "reachLimits";
+  if (random.chance(FULL_QUOTA_CHANCE)) yield "fillQuota";
+  if (random.chance(DISABLED_LEADER_CHANCE)) yield "disableLeader";
+  if (random.chance(STALLED_DISK_CHANCE)) yield "stallDisk";
+  if (random.chance(THROTTLED_LINKS_CHANCE)) yield "narrowLinks";
+  if (random.chance(BIT_ROT_CHANCE)) yield "rotFiles";
+  if (random.chance(SLOW_READS_CHANCE)) yield "slowDownReads";
+  if (random.chance(DAMAGED_MAJORITY_CHANCE)) yield "damageMajority";
+  if (random.chance(FULL_STORE_CHANCE)) yield "fillWithStore";
+  else if (random.chance(REACH_LIMITS_CHANCE)) yield "reachLimits";
   else
     yield random.pick<TargetedFault>([
       "replaceProposals",

@@ -11,7 +11,7 @@
  *   a removal would leave no quorum        it is refused
  *   a new server is added                  it soon votes (M5)
  */
-import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import { memberOf, votersOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
@@ -234,7 +234,7 @@ function addServer(healed: HealedCluster, leader: NodeOfServer, server: SimServe
 function change(healed: HealedCluster, leader: NodeOfServer, wanted: ConfigurationChange): void {
   const { id } = leader.server;
   healed.beginPhase(`server ${id} must ${wanted.kind} server ${wanted.id}`);
-  let outcome: ChangeOutcome | null = null;
+  let outcome: ConfigurationChangeOutcome | null = null;
   let wasUnknown = false;
   for (let attempt = 0; attempt < MAX_ATTEMPTS && outcome?.kind !== "done"; attempt += 1) {
     // The followers may not know the commit index yet, and a new server may not have caught up.

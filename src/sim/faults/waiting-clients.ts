@@ -4,8 +4,8 @@ import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { operate, write } from "../world/clients/judged-calls.ts";
-import { grantUnnamed, renew, timeToLive } from "../world/clients/leaseholder.ts";
+import { checkedOperation, checkedWrite } from "../world/clients/judged-calls.ts";
+import { grantWithAutoId, renew, timeToLive } from "../world/clients/leaseholder.ts";
 import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 
@@ -14,8 +14,8 @@ const SECOND_US = 1_000_000 / 0.9;
 /** How late a lease may expire. The leader polls for expired leases every 500 ms, and a busy turn adds some delay. */
 const EXPIRY_DELAY_US = 600_000;
 /** The interval at which the leader checkpoints a long lease's remaining TTL. It is also the least TTL that is saved. */
-const SAVED_EVERY_SECONDS = 10;
-const LONG_SECONDS = 120;
+const TTL_CHECKPOINT_SECONDS = 10;
+const LONG_TTL_SECONDS = 120;
 const RENEWAL_PAUSE_US = 400_000;
 /** How long the slow write takes to apply: longer than a short lease's TTL plus the expiry delay. */
 const LONG_WRITE_US = 3_500_000;
@@ -32,8 +32,8 @@ export function serveWaitingClients(healed: HealedCluster): void {
   const savesTimes = settings.leaseSpeed > 1 && checks.stateMachine.model.clusterVersion > 1;
   const [scenario] = random.shuffle([
     ...(settings.contenders > 0 ? [handOverLock] : []),
-    ...(hasLeases ? [endLeasesInTime] : []),
-    ...(hasLeases && savesTimes ? [continueSavedTimes, continueSavedTimes] : []),
+    ...(hasLeases ? [checkTimelyExpiry] : []),
+    ...(hasLeases && savesTimes ? [checkTtlCheckpoints, checkTtlCheckpoints] : []),
     ...(hasLeases && settings.store.stepKeys < 10 ? [renewDuringLongWrite, renewDuringLongWrite] : []),
   ]);
   if (scenario === undefined) return;
@@ -46,7 +46,7 @@ export function serveWaitingClients(healed: HealedCluster): void {
   // Revoke the remaining leases, because waiting for their expiry would lengthen the run.
   const { leases } = checks.stateMachine.model;
   healed.outcomeOf(
-    Promise.all([...leases.keys()].map((lease) => write(client, { kind: "revokeLease", lease }))),
+    Promise.all([...leases.keys()].map((lease) => checkedWrite(client, { kind: "revokeLease", lease }))),
   );
   healed.endLeases();
   healed.converge("after a client has waited");
@@ -54,11 +54,11 @@ export function serveWaitingClients(healed: HealedCluster): void {
 
 /** Grants a lease. Returns null if the call times out on slow disks. */
 function grant(healed: HealedCluster, client: DirectClient, seconds: number): LeaseId | null {
-  return healed.outcomeOf(grantUnnamed(client, seconds * healed.cluster.settings.leaseSpeed));
+  return healed.outcomeOf(grantWithAutoId(client, seconds * healed.cluster.settings.leaseSpeed));
 }
 
 /** Checks that leases expire on time, and cannot be renewed afterwards (rule W6). */
-function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
+function checkTimelyExpiry(healed: HealedCluster, client: DirectClient): void {
   const { random, timeline, checks } = healed.cluster;
   healed.beginPhase("leases are not renewed, or only once: each must end in time");
   // Wait for the leader's first lease poll, because a new leader starts counting TTLs only then.
@@ -89,16 +89,18 @@ function endLeasesInTime(healed: HealedCluster, client: DirectClient): void {
 }
 
 /** Checks that a new leader continues a long lease's remaining TTL, or its full TTL after a renewal (rule W6). */
-function continueSavedTimes(healed: HealedCluster, client: DirectClient): void {
+function checkTtlCheckpoints(healed: HealedCluster, client: DirectClient): void {
   const { settings, checks, fail } = healed.cluster;
   healed.beginPhase("the leader restarts twice: long leases must go on with the time that they had left");
-  const leases = [1, 2, 3].map(() => grant(healed, client, Math.ceil(LONG_SECONDS / settings.leaseSpeed)));
+  const leases = [1, 2, 3].map(() =>
+    grant(healed, client, Math.ceil(LONG_TTL_SECONDS / settings.leaseSpeed)),
+  );
   const [idle = null, ...renewed] = leases;
   if (idle === null) return;
-  healed.run((LONG_SECONDS / 3 / settings.leaseSpeed) * SECOND_US);
+  healed.run((LONG_TTL_SECONDS / 3 / settings.leaseSpeed) * SECOND_US);
   const before = healed.outcomeOf(timeToLive(client, idle));
   const savedSeconds = (): number => checks.stateMachine.model.leases.get(idle)?.savedSeconds ?? Infinity;
-  const maxSeconds = (before ?? LONG_SECONDS) + SAVED_EVERY_SECONDS;
+  const maxSeconds = (before ?? LONG_TTL_SECONDS) + TTL_CHECKPOINT_SECONDS;
   check(
     "Leases",
     healed.runUntil(SECOND_US, () => savedSeconds() <= maxSeconds),
@@ -129,7 +131,7 @@ function renewDuringLongWrite(healed: HealedCluster, client: DirectClient): void
   const success = RANGE_KEYS.map(
     (key) => ({ kind: "put", key, value: "", lease: NO_LEASE, wantsFormer: false }) as const,
   );
-  healed.outcomeOf(operate(client, { kind: "transaction", compare: [], success, failure: [] }));
+  healed.outcomeOf(checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] }));
   const reused = [2, 6].map((seconds) => grant(healed, client, seconds));
   const lease = grant(healed, client, 2);
   if (lease === null) return;

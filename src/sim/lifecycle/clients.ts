@@ -5,8 +5,8 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import { check } from "../checks/violation.ts";
 import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
-import { valueOf } from "./ledger.ts";
-import type { Machine } from "./machine.ts";
+import { valueOfWrite } from "./ledger.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 
 const MAX_PAUSE_MS = 400;
@@ -14,11 +14,11 @@ const MAX_PAUSE_MS = 400;
  * The peer RPCs that must refuse anonymous callers. Claim is open at a member without files; Admit and Restore need
  * --auto-join.
  */
-const FOR_MEMBERS = pathsWhere(
+const PEER_ONLY_PATHS = pathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
 );
 
-export interface Outcomes {
+export interface OutcomeCounts {
   done: number;
   unknown: number;
   failed: number;
@@ -28,10 +28,10 @@ export class Clients {
   /** Set to false to leave the cluster idle, so that its log tail stays unchanged and it takes no checkpoints. */
   areWriting = true;
   readonly #site: Site;
-  readonly #outcomes: Outcomes;
+  readonly #outcomes: OutcomeCounts;
   #writes = 0;
 
-  constructor(site: Site, outcomes: Outcomes) {
+  constructor(site: Site, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomes = outcomes;
   }
@@ -55,24 +55,27 @@ export class Clients {
         ({ isServing, address }) => !isServing && site.network.ports.has(address),
       );
       if (site.hasUsers && random.chance(waiting ? 0.3 : 0.01))
-        this.#callAsStranger(waiting ?? machine).catch(fail);
+        this.#callWithoutLogin(waiting ?? machine).catch(fail);
     }
   }
 
   /** Resolves to whether a new key was acknowledged. */
-  async put(machine: Machine): Promise<boolean> {
+  async put(machine: SimMachine): Promise<boolean> {
     const write = (this.#writes += 1);
-    const answer = await this.#site.call(machine, request("KV/Put", [1, keyOf(write)], [2, valueOf(write)]));
-    const isDone = this.#site.isGenuine(answer);
+    const answer = await this.#site.call(
+      machine,
+      request("KV/Put", [1, keyOf(write)], [2, valueOfWrite(write)]),
+    );
+    const isDone = this.#site.isFromRealCluster(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
     if (isDone) this.#site.ledger.acknowledged.push(write);
     return isDone;
   }
 
   /** Resolves to whether the member has returned every acknowledged value that faults have left a copy of. */
-  async readAll(machine: Machine): Promise<boolean> {
+  async readAll(machine: SimMachine): Promise<boolean> {
     const { acknowledged } = this.#site.ledger;
-    const lost = this.#site.ledger.lost();
+    const lost = this.#site.ledger.lostWrites();
     if (lost.size === 0) return this.#read(machine, [...acknowledged], "key", "kez");
     const writes = acknowledged.filter((write) => !lost.has(write));
     return (await Promise.all(writes.map((write) => this.#read(machine, [write], keyOf(write), "")))).every(
@@ -80,9 +83,9 @@ export class Clients {
     );
   }
 
-  async #read(machine: Machine, expected: readonly number[], key: string, end: string): Promise<boolean> {
+  async #read(machine: SimMachine, expected: readonly number[], key: string, end: string): Promise<boolean> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, key], [2, end]));
-    const isDone = this.#site.isGenuine(answer);
+    const isDone = this.#site.isFromRealCluster(answer);
     this.#outcomes[isDone ? "done" : "failed"] += 1;
     if (!isDone) return false;
     const found = new Map(
@@ -91,7 +94,7 @@ export class Clients {
         .map(keyValueOf)
         .map((pair) => [pair.key, pair.value]),
     );
-    const missing = expected.filter((write) => found.get(keyOf(write)) !== valueOf(write));
+    const missing = expected.filter((write) => found.get(keyOf(write)) !== valueOfWrite(write));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
     });
@@ -99,14 +102,14 @@ export class Clients {
   }
 
   /** Makes every call between members, and a read, without a login. None may succeed, whatever state the member is in. */
-  async #callAsStranger(machine: Machine): Promise<void> {
+  async #callWithoutLogin(machine: SimMachine): Promise<void> {
     const site = this.#site;
     const { clusterId, authenticator } = site;
     // Skip a member without files: it knows no users, so it cannot authenticate these calls.
     if (!machine.drive.volume.hasMember || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
-    const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => FOR_MEMBERS.has(path));
+    const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => PEER_ONLY_PATHS.has(path));
     await Promise.all(
       calls.map(async ([method]) => {
         const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfExpected);
@@ -120,7 +123,7 @@ export class Clients {
     );
     check(
       "Users",
-      !site.isGenuine(read) || read.messages(2).length === 0,
+      !site.isFromRealCluster(read) || read.messages(2).length === 0,
       () => `${machine.host} returns keys without a login`,
     );
   }

@@ -2,54 +2,56 @@
 import { takeSnapshotOf } from "../../backup/leader-snapshot.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { STATE_COPY, stateFileServer } from "../../engine/storage/server-files.ts";
-import { compact, nested, request } from "../world/clients/etcd-messages.ts";
-import type { Machine } from "./machine.ts";
+import { compactionRequest, nestedField, request } from "../world/clients/etcd-messages.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 export const SYNC_MS = 500;
-const COMPARED = "a value that a transaction compares";
+const COMPARED_VALUE = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
-const CALLS_END_MS = 3000;
+const CALL_DRAIN_MS = 3000;
 
 /** Forces a new cluster at one member. The others return with their old files, and must stop. Then they are added again. */
 export async function forceCluster(
   site: Site,
-  hasRead: (survivor: Machine) => Promise<boolean>,
+  hasRead: (survivor: SimMachine) => Promise<boolean>,
 ): Promise<void> {
   const { machines, ledger, environment } = site;
   const survivor = environment.random.pick(machines);
   if (survivor.flags.forceNewCluster) return;
   const others = machines.filter((machine) => machine !== survivor);
-  await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED]));
+  await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED_VALUE]));
   // Only the writes acknowledged so far must survive. Later ones may never reach the survivor.
   const kept = [...ledger.acknowledged];
-  await site.require(`${survivor.host} has all writes`, () => hasRead(survivor));
+  await site.requireEventually(`${survivor.host} has all writes`, () => hasRead(survivor));
   // Wait for the survivor's fsync: a member can serve a committed write before its own disk has it.
   await site.sleep(SYNC_MS);
   site.record(`forces a new cluster at ${survivor.host}`);
   environment.faults.count("forcedCluster");
-  await abandon(site, kept);
+  await abandonCluster(site, kept);
   if (environment.random.chance(0.5)) destroyStateFile(site, survivor);
   survivor.flags.forceNewCluster = true;
   survivor.start();
-  await site.adopt(survivor);
+  await site.adoptClusterOf(survivor);
   // Backup runs read every value whenever a member applies an entry, so a lost one would end that member.
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
   if (mayLoseValue && environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
-  await site.require(`${survivor.host} has kept all writes`, () => hasRead(survivor));
+  await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));
   for (const machine of others) {
     machine.lastError = "";
     machine.start();
   }
-  await site.require("the old members stop", () => others.every(({ lastError }) => lastError !== ""));
+  await site.requireEventually("the old members stop", () =>
+    others.every(({ lastError }) => lastError !== ""),
+  );
   for (const machine of others) emptyVolume(site, machine);
   await site.grow([survivor]);
 }
 
 /** Deletes or empties the state file, but only if the member has written an up-to-date copy of it. */
-function destroyStateFile(site: Site, { host, drive }: Machine): void {
+function destroyStateFile(site: Site, { host, drive }: SimMachine): void {
   const files = drive.volume.files();
   const state = files.find(({ path }) => stateFileServer(path) !== null);
   const copy = files.find(({ path }) => path === state?.path.replace(".json", `/${STATE_COPY}`));
@@ -61,31 +63,32 @@ function destroyStateFile(site: Site, { host, drive }: Machine): void {
 }
 
 /** Destroys a value that a logged transaction compares. A second --force-new-cluster must get past that entry (rule B5). */
-async function forcePastLostValue(site: Site, machine: Machine): Promise<void> {
-  const isGreater = nested(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
-  await site.call(machine, request("KV/Txn", isGreater, nested(2, nested(2, [1, "churn"]))));
+async function forcePastLostValue(site: Site, machine: SimMachine): Promise<void> {
+  const isGreater = nestedField(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
+  await site.call(machine, request("KV/Txn", isGreater, nestedField(2, nestedField(2, [1, "churn"]))));
   await site.call(machine, request("KV/DeleteRange", [1, "compared"]));
   machine.kill();
   site.record(`finds a value lost that the log of ${machine.host} needs`);
   for (const { name, file } of machine.drive.volume.files()) {
-    const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED) : -1;
+    const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED_VALUE) : -1;
     if (offset >= 0) file.overwrite(offset, Buffer.from("?"));
   }
   forceAgain(machine);
-  await site.adopt(machine);
+  await site.adoptClusterOf(machine);
   const answer = await site.call(machine, request("KV/Put", [1, "churn"]));
-  if (site.isGenuine(answer)) await site.call(machine, compact(Number(answer.messages(1)[0]?.bigInteger(3))));
+  if (site.isFromRealCluster(answer))
+    await site.call(machine, compactionRequest(Number(answer.messages(1)[0]?.bigInteger(3))));
 }
 
 /** Deletes the `.forced` marker file, so that --force-new-cluster applies again, and starts the member. */
-export function forceAgain(machine: Machine): void {
+export function forceAgain(machine: SimMachine): void {
   for (const { name, parent } of machine.drive.volume.files())
     if (name.endsWith(".forced")) parent.remove(name);
   machine.start();
 }
 
 /** Restores a backup at all members. The flag stays, so every later start is a second restore, which must change nothing. */
-export async function restoreCluster(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
+export async function restoreSiteFromBackup(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
   const { machines, ledger, environment } = site;
   const kept = [...ledger.acknowledged];
   const backup = await takeBackup(site, machines[0]).catch(nullIfExpected);
@@ -93,7 +96,7 @@ export async function restoreCluster(site: Site, afterBackup?: () => Promise<voi
   if (afterBackup) await afterBackup();
   site.record("restores a backup");
   environment.faults.count("repeatedRestore");
-  await abandon(site, kept);
+  await abandonCluster(site, kept);
   const initialCluster = machines.map(({ address }) => address);
   for (const machine of machines) {
     emptyVolume(site, machine);
@@ -110,24 +113,24 @@ export async function restoreCluster(site: Site, afterBackup?: () => Promise<voi
     };
     machine.start();
   }
-  for (const machine of machines) await site.adopt(machine);
+  for (const machine of machines) await site.adoptClusterOf(machine);
 }
 
-export async function takeBackup({ authenticator }: Site, { address }: Machine): Promise<Buffer | null> {
+export async function takeBackup({ authenticator }: Site, { address }: SimMachine): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
-  using snapshot = await takeSnapshotOf(authenticator.asServer, { id: 0, address }, request, CALLS_END_MS);
+  using snapshot = await takeSnapshotOf(authenticator.asServer, { id: 0, address }, request, CALL_DRAIN_MS);
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));
 }
 
 /** Kills all members. The next cluster must have only the writes `kept`. */
-export async function abandon(site: Site, kept: number[]): Promise<void> {
+export async function abandonCluster(site: Site, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
-  await site.sleep(CALLS_END_MS);
+  await site.sleep(CALL_DRAIN_MS);
   site.ledger.acknowledged = kept;
-  site.disown();
+  site.forgetClusterId();
 }
 
-export function emptyVolume({ ledger }: Site, machine: Machine): void {
+export function emptyVolume({ ledger }: Site, machine: SimMachine): void {
   machine.kill();
   ledger.volumes.delete(machine.drive.volume);
   machine.drive.mount(new Volume());

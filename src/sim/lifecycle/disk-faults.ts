@@ -4,42 +4,52 @@ import { END_MARK } from "../../engine/storage/server-files.ts";
 import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { DriveError } from "./drive.ts";
-import type { Harm } from "./exposure.ts";
-import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
-import type { Machine } from "./machine.ts";
+import type { FaultEffect } from "./exposure.ts";
+import { halt, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { VolumeFile } from "./volume.ts";
 
-const VALUES = /\.values$/;
-const LOG = /log-\d+\.bin$/;
+const VALUES_FILE = /\.values$/;
+const LOG_FILE = /log-\d+\.bin$/;
 const STATE_FILE = /^server_\d+\.json$/;
 const SECTOR_BYTES = 512;
 const ELECTION_MS = 2000;
 const CATCH_UP_MS = 10_000;
-const ANY = /./;
+const ANY_FILE = /./;
 /** The kinds of files that a fault may hit. A kind is listed several times to make it more likely. */
-const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, STATE_FILE, ANY] as const;
+const FILE_KINDS = [
+  VALUES_FILE,
+  VALUES_FILE,
+  LOG_FILE,
+  LOG_FILE,
+  LOG_FILE,
+  /\.keys$/,
+  /snapshot-/,
+  STATE_FILE,
+  ANY_FILE,
+] as const;
 
 interface Block extends VolumeFile {
   readonly offset: number;
   readonly length: number;
 }
 
-export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
-  zeroedBlock: damage("zeroes", (block) => fill(block, undefined)),
-  staleBlock: damage("loses the writes to", (block, { backups }, machine) => {
+export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
+  zeroedBlock: blockFault("zeroes", (block) => fill(block, undefined)),
+  staleBlock: blockFault("loses the writes to", (block, { backups }, machine) => {
     const former = backups
       .get(machine)
       ?.files()
       .find(({ path }) => path === block.path);
     fill(block, former?.file.read(block.offset, block.length));
   }),
-  misdirectedBlock: damage("writes another block over", (block, { random }, machine) => {
+  misdirectedBlock: blockFault("writes another block over", (block, { random }, machine) => {
     const source = pickBlock(random, machine);
     fill(block, source?.file.read(source.offset, block.length));
   }),
-  shortFile: damage("cuts off", ({ file, offset }) => file.truncate(offset)),
-  missingFile: damage("loses the file with", ({ parent, name }) => {
+  shortFile: blockFault("cuts off", ({ file, offset }) => file.truncate(offset)),
+  missingFile: blockFault("loses the file with", ({ parent, name }) => {
     parent.remove(name);
     parent.sync();
   }),
@@ -83,17 +93,17 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
   /** Zeroes the oldest values at all other members. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
-      const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES.test(name));
+      const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
       if (found === undefined || context.displaced.has(machine)) continue;
       const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
       apply(context, machine, "zeroes", block, () => fill(block, undefined));
     }
     return () => {};
   },
-  EIO: failing("EIO"),
-  EACCES: failing("EACCES"),
-  EROFS: failing("EROFS"),
-  EMFILE: failing("EMFILE"),
+  EIO: ioErrorFault("EIO"),
+  EACCES: ioErrorFault("EACCES"),
+  EROFS: ioErrorFault("EROFS"),
+  EMFILE: ioErrorFault("EMFILE"),
   ENOSPC: runningOrStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
     // Sometimes empty the reserve file, as if the member had released it and another program had taken the space.
     const hasReserve = random.chance(0.7);
@@ -111,7 +121,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
  * leader cannot send its snapshot. As the log advises, this creates the file empty and restarts its member.
  */
 export async function giveUpMissingValues(site: Site): Promise<void> {
-  const missingAt = ({ drive }: Machine): readonly VolumeFile[] =>
+  const missingAt = ({ drive }: SimMachine): readonly VolumeFile[] =>
     site.ledger.irreplaceableFiles(drive.volume);
   const waiting = site.machines.filter((machine) => missingAt(machine).length > 0);
   if (waiting.length === 0 || (await site.until(() => haveCaughtUp(site), CATCH_UP_MS))) return;
@@ -132,7 +142,7 @@ async function haveCaughtUp(site: Site): Promise<boolean> {
 }
 
 /** Zeroes the last sectors of the log, as if the disk had acknowledged their fsync without writing them. */
-async function loseLastSectors(context: FaultContext, machine: Machine): Promise<Undo | null> {
+async function loseLastSectors(context: FaultContext, machine: SimMachine): Promise<UndoFault | null> {
   const found = machine.drive.volume.logFiles().at(-1);
   if (found === undefined || context.displaced.has(machine)) return null;
   const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
@@ -142,7 +152,7 @@ async function loseLastSectors(context: FaultContext, machine: Machine): Promise
   return () => {};
 }
 
-function runningOrStopped(fault: Fault): Fault {
+function runningOrStopped(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     if (context.random.chance(0.4)) return fault(context, machine);
     await halt(context, machine);
@@ -152,13 +162,14 @@ function runningOrStopped(fault: Fault): Fault {
   };
 }
 
-function failing(code: DriveError["code"]): Fault {
+function ioErrorFault(code: DriveError["code"]): FaultInjector {
   return runningOrStopped(async ({ site, random }, { host, drive }) => {
     const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
       existing,
       code,
-      paths: code === "EIO" || code === "EACCES" ? random.pick([VALUES, random.pick(FILE_KINDS)]) : ANY,
+      paths:
+        code === "EIO" || code === "EACCES" ? random.pick([VALUES_FILE, random.pick(FILE_KINDS)]) : ANY_FILE,
     };
     site.record(`${host} gets ${code} for ${error.paths}`);
     drive.errors.add(error);
@@ -166,10 +177,10 @@ function failing(code: DriveError["code"]): Fault {
   });
 }
 
-function damage(
+function blockFault(
   verb: string,
-  change: (block: Block, context: FaultContext, machine: Machine) => void,
-): Fault {
+  change: (block: Block, context: FaultContext, machine: SimMachine) => void,
+): FaultInjector {
   return runningOrStopped(async (context, machine) => {
     const block = pickBlock(context.random, machine);
     if (block === null || context.displaced.has(machine)) return null;
@@ -180,30 +191,30 @@ function damage(
 
 function apply(
   { site, exposure }: FaultContext,
-  machine: Machine,
+  machine: SimMachine,
   verb: string,
   block: Block,
   change: () => void,
 ): void {
   const { path, offset, length, file } = block;
   site.record(`the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`);
-  exposure.add(machine, ...harmsOf(block));
+  exposure.add(machine, ...effectsOf(block));
   site.ledger.damage(machine.drive.volume, block, change);
   file.sync();
 }
 
-function harmsOf({ name }: Block): readonly Harm[] {
-  if (VALUES.test(name)) return ["values"];
+function effectsOf({ name }: Block): readonly FaultEffect[] {
+  if (VALUES_FILE.test(name)) return ["values"];
   if (STATE_FILE.test(name)) return ["stateLost"];
   if (name === END_MARK) return ["markBehind"];
-  return LOG.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
+  return LOG_FILE.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
 }
 
 /** Prefers the first and the last written block of a kind of file, so that the faults of several members often hit the same data. */
-function pickBlock(random: Random, { drive }: Machine): Block | null {
+function pickBlock(random: Random, { drive }: SimMachine): Block | null {
   const kind = random.pick(FILE_KINDS);
   const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));
-  const share = kind === ANY ? null : random.pick([0, 1, kind === LOG ? 1 : 0, null]);
+  const share = kind === ANY_FILE ? null : random.pick([0, 1, kind === LOG_FILE ? 1 : 0, null]);
   const place = (last: number): number => (share === null ? random.int(0, last) : share * last);
   const found = files[place(files.length - 1)];
   if (found === undefined) return null;

@@ -2,19 +2,19 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { Violation } from "../checks/violation.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { DelayedFileSystem } from "../world/disk.ts";
 import { MemoryDirectory, type MemoryFile } from "../world/memory-disk.ts";
 import { MemoryDisk, type FileOperation } from "../world/memory-file-system.ts";
 import type { SimProcess } from "../world/process.ts";
-import type { Ledger } from "./ledger.ts";
+import type { WriteLedger } from "./ledger.ts";
 import { Volume } from "./volume.ts";
 
 const MOUNT_POINT = "data";
 export const DATA_DIRECTORY = "/data";
 
 /** The operations that fail with each error. EACCES simulates a wrong file owner, which still allows removal and renaming. */
-const FAILING = {
+const FAILING_OPERATIONS = {
   EIO: /^(?:readFile|read\.read)/,
   EACCES: /^(?:readFile|writeFile|open|lock)/,
   EROFS: /^(?:writeFile|rename|remove|openAppend|lock|append\.(?:append|pad|overwrite|truncate))/,
@@ -22,11 +22,11 @@ const FAILING = {
 } as const;
 
 /** The operations that modify a file by path instead of through an open handle. */
-const CHANGING = /^(?:writeFile|rename|removeFile|openAppend)$/;
-const DESTROYING = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
+const MODIFYING_OPERATIONS = /^(?:writeFile|rename|removeFile|openAppend)$/;
+const DESTRUCTIVE_OPERATIONS = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 
 export interface DriveError {
-  readonly code: keyof typeof FAILING;
+  readonly code: keyof typeof FAILING_OPERATIONS;
   readonly paths: RegExp;
   /** The files that existed when the error began. A chown does not affect those that the member creates later. */
   readonly existing: ReadonlySet<MemoryFile>;
@@ -37,11 +37,11 @@ export class Drive {
   readonly disk: MemoryDisk;
   onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
-  readonly #environment: Environment;
-  readonly #ledger: Ledger;
+  readonly #environment: SimEnvironment;
+  readonly #ledger: WriteLedger;
   #volume = new Volume();
 
-  constructor(environment: Environment, ledger: Ledger) {
+  constructor(environment: SimEnvironment, ledger: WriteLedger) {
     this.#environment = environment;
     this.#ledger = ledger;
     this.disk = new MemoryDisk(this.#root);
@@ -76,10 +76,10 @@ export class Drive {
       this.#throwError(name, path);
       this.onOperation(name);
       const what = `${subject} calls ${name} for ${target}`;
-      if (CHANGING.test(name) && (own ??= this.#volume) !== this.#volume)
+      if (MODIFYING_OPERATIONS.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
-      if (DESTROYING.test(name))
-        this.#ledger.destroying(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
+      if (DESTRUCTIVE_OPERATIONS.test(name))
+        this.#ledger.checkLastCopyKept(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
       return null;
     });
     return new DelayedFileSystem(
@@ -93,7 +93,7 @@ export class Drive {
 
   #throwError(name: FileOperation["name"], path: string): void {
     for (const { code, paths, existing } of this.errors) {
-      if (!FAILING[code].test(name) || !paths.test(path)) continue;
+      if (!FAILING_OPERATIONS[code].test(name) || !paths.test(path)) continue;
       const file = this.#volume.files().find((each) => path === `${DATA_DIRECTORY}/${each.path}`)?.file;
       if (name.startsWith("read") && file === undefined) continue;
       if (code === "EACCES" && (file === undefined || !existing.has(file))) continue;

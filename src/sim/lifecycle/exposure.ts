@@ -6,9 +6,9 @@
  * write that only m0 and m2 had may be lost, because m0 and m1 can later elect a leader without it.
  */
 import { majority } from "../../engine/raft/quorum.ts";
-import type { Machine } from "./machine.ts";
+import type { SimMachine } from "./machine.ts";
 
-export type Harm =
+export type FaultEffect =
   /** The member may lag behind. */
   | "disturbed"
   /** Values are damaged, which any intact copy repairs. */
@@ -25,20 +25,20 @@ export type Harm =
   /** The member runs on an older copy of its files, and cannot detect that. */
   | "rolledBack";
 
-export class Exposure {
+export class FaultExposure {
   readonly #members: number;
-  readonly #harms = new Map<Machine, ReadonlySet<Harm>>();
+  readonly #effects = new Map<SimMachine, ReadonlySet<FaultEffect>>();
 
   constructor(members: number) {
     this.#members = members;
   }
 
-  add(machine: Machine, ...harms: readonly Harm[]): void {
-    this.#harms.set(machine, new Set([...(this.#harms.get(machine) ?? []), "disturbed", ...harms]));
+  add(machine: SimMachine, ...harms: readonly FaultEffect[]): void {
+    this.#effects.set(machine, new Set([...(this.#effects.get(machine) ?? []), "disturbed", ...harms]));
   }
 
-  has(machine: Machine, harm: Harm): boolean {
-    return this.#harms.get(machine)?.has(harm) === true;
+  has(machine: SimMachine, harm: FaultEffect): boolean {
+    return this.#effects.get(machine)?.has(harm) === true;
   }
 
   get isMajorityDisturbed(): boolean {
@@ -57,13 +57,13 @@ export class Exposure {
   /** Whether too few members have intact files to take the others back. The cluster may then wait for --force-new-cluster. */
   get mayStayDown(): boolean {
     // Rebuilding a state file by a term poll needs an exact `synced-end` file, and the files of every voter.
-    const hasRollCall = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
-    const unfit = [...this.#harms.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
-    return !(hasRollCall && this.#members > 1) && this.#members - unfit.length < majority(this.#members);
+    const canPollTerms = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
+    const unfit = [...this.#effects.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
+    return !(canPollTerms && this.#members > 1) && this.#members - unfit.length < majority(this.#members);
   }
 
   /** Returns how many members have all these harms. */
-  #count(...harms: readonly Harm[]): number {
-    return [...this.#harms.values()].filter((own) => harms.every((harm) => own.has(harm))).length;
+  #count(...harms: readonly FaultEffect[]): number {
+    return [...this.#effects.values()].filter((own) => harms.every((harm) => own.has(harm))).length;
   }
 }

@@ -23,12 +23,15 @@ export async function forceBesideLeader(site: Site): Promise<void> {
   machine.lastError = "";
   machine.flags.forceNewCluster = true;
   machine.start();
-  await site.require(`${machine.host} serves or exits`, () => machine.isServing || machine.lastError !== "");
+  await site.requireEventually(
+    `${machine.host} serves or exits`,
+    () => machine.isServing || machine.lastError !== "",
+  );
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a leader`);
   const others = site.machines.filter((each) => each !== machine);
   const ahead = defined(others[0], "a follower has a leader");
-  await site.require(`${ahead.host} has a later write`, async () =>
-    site.isGenuine(await site.call(ahead, request("KV/Put", [1, "churn"]))),
+  await site.requireEventually(`${ahead.host} has a later write`, async () =>
+    site.isFromRealCluster(await site.call(ahead, request("KV/Put", [1, "churn"]))),
   );
   await site.sleep(SYNC_MS);
   for (const other of others) other.kill();
@@ -37,15 +40,18 @@ export async function forceBesideLeader(site: Site): Promise<void> {
 
   machine.kill();
   ahead.start();
-  await site.require(`${ahead.host} serves`, () => ahead.isServing);
+  await site.requireEventually(`${ahead.host} serves`, () => ahead.isServing);
   machine.lastError = "";
   forceAgain(machine);
-  await site.require(`${machine.host} serves or exits`, () => machine.isServing || machine.lastError !== "");
+  await site.requireEventually(
+    `${machine.host} serves or exits`,
+    () => machine.isServing || machine.lastError !== "",
+  );
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a longer log`);
   machine.kill();
   machine.flags.forceNewCluster = false;
   for (const each of site.machines) each.start();
-  for (const each of site.machines) await site.adopt(each);
+  for (const each of site.machines) await site.adoptClusterOf(each);
 }
 
 /** After an outage of all machines, a majority starts without its volumes. The members with data return later (rules P9, P19). */
@@ -77,5 +83,5 @@ export async function startWithoutVolumes(site: Site): Promise<void> {
     machine.drive.mount(volume);
   }
   for (const machine of unmounted) machine.start();
-  for (const machine of machines) await site.adopt(machine);
+  for (const machine of machines) await site.adoptClusterOf(machine);
 }

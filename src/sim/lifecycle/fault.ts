@@ -1,7 +1,7 @@
 import type { Random } from "../../base/random.ts";
 import type { Clients } from "./clients.ts";
-import type { Exposure } from "./exposure.ts";
-import type { Machine } from "./machine.ts";
+import type { FaultExposure } from "./exposure.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
@@ -9,21 +9,21 @@ export interface FaultContext {
   readonly site: Site;
   readonly clients: Clients;
   readonly random: Random;
-  readonly exposure: Exposure;
+  readonly exposure: FaultExposure;
   /** Copies of the volumes from the beginning of the round. */
-  readonly backups: ReadonlyMap<Machine, Volume>;
+  readonly backups: ReadonlyMap<SimMachine, Volume>;
   /** The machines that lack their own volume, or whose clone runs. They get no second mistake of that kind. */
-  readonly displaced: Set<Machine>;
+  readonly displaced: Set<SimMachine>;
 }
 
 /** Reverts a fault as far as that is possible. */
-export type Undo = () => Promise<void> | void;
+export type UndoFault = () => Promise<void> | void;
 
 /** Injects a fault at a machine. Resolves to its undo function, or to null if the fault is not possible now. */
-export type Fault = (context: FaultContext, machine: Machine) => Promise<Undo | null>;
+export type FaultInjector = (context: FaultContext, machine: SimMachine) => Promise<UndoFault | null>;
 
 /** Ends the member's process in any way but a power cut. */
-export async function halt({ random }: FaultContext, machine: Machine): Promise<void> {
+export async function halt({ random }: FaultContext, machine: SimMachine): Promise<void> {
   if (random.chance(0.5)) await machine.stop();
   else machine.kill();
 }

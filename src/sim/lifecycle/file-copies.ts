@@ -2,8 +2,8 @@
 import { majority } from "../../engine/raft/quorum.ts";
 import { MemoryDirectory, MemoryFile, type MemoryNode } from "../world/memory-disk.ts";
 import type { Clients } from "./clients.ts";
-import { abandon } from "./disasters.ts";
-import type { Machine } from "./machine.ts";
+import { abandonCluster } from "./disasters.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
@@ -24,7 +24,7 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
     .slice(0, random.pick([1, majority(machines.length), machines.length]));
   await requireAllWrites(site, clients);
   const before = [...ledger.acknowledged];
-  const copies = new Map<Machine, MemoryDirectory>();
+  const copies = new Map<SimMachine, MemoryDirectory>();
   for (const machine of copied) {
     site.record(`copies the files of ${machine.host}`);
     const endMs = site.clock.nowMs() + COPYING_MS;
@@ -41,21 +41,21 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   await requireAllWrites(site, clients);
   await site.sleep(START_GAP_MS);
   faults.count("fileCopies");
-  if (copied.length >= majority(machines.length)) await abandon(site, kept);
+  if (copied.length >= majority(machines.length)) await abandonCluster(site, kept);
   for (const [machine, copy] of copies) putCopyBack(site, machine, copy);
   for (const machine of random.shuffle(machines)) {
     machine.start();
     await site.sleep(random.pick([0, START_GAP_MS]));
   }
-  for (const machine of machines) await site.adopt(machine);
+  for (const machine of machines) await site.adoptClusterOf(machine);
   await requireAllWrites(site, clients);
 }
 
 export async function requireAllWrites(site: Site, clients: Clients): Promise<void> {
   for (const machine of site.machines) {
     const serves = async (): Promise<boolean> =>
-      (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
-    await site.require(`${machine.host} votes, and serves all writes`, serves);
+      (await site.isVoting(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+    await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
   }
 }
 
@@ -89,7 +89,7 @@ async function copyFile(site: Site, source: MemoryFile, meanwhile: () => Promise
 }
 
 /** Writes the copy to an empty volume, or over the member's files. */
-export function putCopyBack(site: Site, machine: Machine, copy: MemoryDirectory): void {
+export function putCopyBack(site: Site, machine: SimMachine, copy: MemoryDirectory): void {
   const { random, timeline } = site.environment;
   const isInPlace = random.chance(0.4);
   site.record(`puts the copy of ${machine.host} ${isInPlace ? "over its files" : "on an empty volume"}`);

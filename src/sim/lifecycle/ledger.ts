@@ -4,18 +4,18 @@
  */
 import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { Violation } from "../checks/violation.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { Volume, VolumeFile } from "./volume.ts";
 
 const VALUE = /<(\d+)=+\1>/g;
 const KEY = /key(\d+)/g;
 
-export function valueOf(write: number): string {
+export function valueOfWrite(write: number): string {
   return `<${write}${"=".repeat(1 + ((write * 37) % 200))}${write}>`;
 }
 
-export class Ledger {
+export class WriteLedger {
   /** The numbers of the writes, in the order of their acknowledgements. */
   acknowledged: number[] = [];
   /** The volumes that are mounted, or that the operator will mount again. */
@@ -26,14 +26,14 @@ export class Ledger {
    * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
    * may compact its log before it notices the damage.
    */
-  readonly #hit = new Map<Volume, ReadonlySet<number>>();
+  readonly #damagedWrites = new Map<Volume, ReadonlySet<number>>();
   /** The files of values that faults have removed, with the writes that they had. */
   readonly #removed = new Map<VolumeFile, readonly number[]>();
   /** For each `.values` file, the content of its `.keys` file before that was damaged. */
   readonly #intactKeys = new Map<MemoryFile, string>();
-  readonly #environment: Environment;
+  readonly #environment: SimEnvironment;
 
-  constructor(environment: Environment) {
+  constructor(environment: SimEnvironment) {
     this.#environment = environment;
   }
 
@@ -51,7 +51,7 @@ export class Ledger {
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
       .map(([, write]) => write);
-    this.#hit.set(volume, new Set([...(this.#hit.get(volume) ?? []), ...hit]));
+    this.#damagedWrites.set(volume, new Set([...(this.#damagedWrites.get(volume) ?? []), ...hit]));
     this.#noteDestroyed(hit);
     if (after === null && name.endsWith(".values")) this.#removed.set(damaged, hit);
   }
@@ -66,11 +66,11 @@ export class Ledger {
   }
 
   /** Returns the writes whose reads may fail: the destroyed ones, and those whose last copies must be kept but cannot be located. */
-  lost(): ReadonlySet<number> {
-    const unlocated = new Map([...this.volumes].map((volume) => [volume, this.#unlocatedOn(volume)]));
+  lostWrites(): ReadonlySet<number> {
+    const unlocated = new Map([...this.volumes].map((volume) => [volume, this.#unlocatableWritesOn(volume)]));
     let left = new Set(unlocated.values().flatMap((writes) => writes));
     for (const [volume, writes] of unlocated)
-      if (left.size > 0) left = left.difference(this.#unharmedOn(volume).difference(writes));
+      if (left.size > 0) left = left.difference(this.#intactWritesOn(volume).difference(writes));
     return left.union(this.destroyed);
   }
 
@@ -81,22 +81,22 @@ export class Ledger {
   }
 
   /** Notes that all members have intact copies again. */
-  repaired(): void {
+  markRepaired(): void {
     for (const volume of this.volumes) volume.noteRepair();
-    this.#hit.clear();
+    this.#damagedWrites.clear();
     this.#removed.clear();
     this.#intactKeys.clear();
   }
 
   /** Must be called before a member removes, cuts or replaces a file. Checks afterwards that no last copy was in it. */
-  destroying(volume: Volume, path: string, what: string): void {
+  checkLastCopyKept(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);
     const writes = found === undefined ? [] : [...copiesIn(found.file).values()];
     if (writes.length === 0) return;
     this.#environment.timeline.schedule(0, () => {
       let missing = new Set(writes).intersection(new Set(this.acknowledged)).difference(this.destroyed);
-      missing = missing.difference(this.#hit.get(volume) ?? new Set());
+      missing = missing.difference(this.#damagedWrites.get(volume) ?? new Set());
       for (const each of this.volumes) if (missing.size > 0) missing = missing.difference(writesOn(each));
       if (missing.size === 0) return;
       const message = `${what}, which has the last copy of the writes ${[...missing].join(", ")}`;
@@ -109,7 +109,7 @@ export class Ledger {
    * value can be located if all records up to its own are intact, or else its own record, the next record and the next
    * value.
    */
-  #unlocatedOn(volume: Volume): ReadonlySet<number> {
+  #unlocatableWritesOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
       const intact = this.#intactKeys.get(file);
@@ -124,23 +124,23 @@ export class Ledger {
       }));
       for (const [at, { write, start, end }] of records.entries()) {
         const next = records[at + 1];
-        const hasLandmark =
+        const hasAnchor =
           next !== undefined &&
           present.includes(intact.slice(start, next.end)) &&
-          values.includes(valueOf(write) + valueOf(next.write));
-        if (!hasLandmark && !present.startsWith(intact.slice(0, end))) writes.add(write);
+          values.includes(valueOfWrite(write) + valueOfWrite(next.write));
+        if (!hasAnchor && !present.startsWith(intact.slice(0, end))) writes.add(write);
       }
     }
     return writes;
   }
 
-  #unharmedOn(volume: Volume): ReadonlySet<number> {
-    return writesOn(volume).difference(this.#hit.get(volume) ?? new Set());
+  #intactWritesOn(volume: Volume): ReadonlySet<number> {
+    return writesOn(volume).difference(this.#damagedWrites.get(volume) ?? new Set());
   }
 
   #noteDestroyed(writes: readonly number[]): void {
     let left = new Set(writes);
-    for (const volume of this.volumes) left = left.difference(this.#unharmedOn(volume));
+    for (const volume of this.volumes) left = left.difference(this.#intactWritesOn(volume));
     for (const write of left) this.destroyed.add(write);
   }
 }
@@ -154,7 +154,7 @@ export function writesOn(volume: Volume): ReadonlySet<number> {
 function copiesIn(file: MemoryFile): ReadonlyMap<number, number> {
   const copies = new Map<number, number>();
   for (const { 0: text, 1: write, index } of textOf(file).matchAll(VALUE))
-    if (text === valueOf(Number(write))) copies.set(index, Number(write));
+    if (text === valueOfWrite(Number(write))) copies.set(index, Number(write));
   return copies;
 }
 

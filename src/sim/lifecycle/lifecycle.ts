@@ -9,23 +9,23 @@ import { defined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
 import { enabledFaults, isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { runOutageRound } from "../outages/outage-rounds.ts";
 import { runResizingRounds } from "../resizing/resizing-rounds.ts";
 import { StandbyRounds } from "../standby/standby-rounds.ts";
-import { PHASE, Trace, type TraceEvent } from "../trace.ts";
+import { PHASE, SimTrace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
-import { Clients, type Outcomes } from "./clients.ts";
-import { forceCluster, restoreCluster } from "./disasters.ts";
+import { Clients, type OutcomeCounts } from "./clients.ts";
+import { forceCluster, restoreSiteFromBackup } from "./disasters.ts";
 import { forceBesideLeader, startWithoutVolumes } from "./false-starts.ts";
 import { Round } from "./round.ts";
 import { Site } from "./site.ts";
 import { rollBackMajority } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
-import { damageMajority } from "./mixed-damage.ts";
+import { injectMixedDamage } from "./mixed-damage.ts";
 
 /** Converts `faultPhaseUs` to a number of rounds. That many run with a single member, and as many with all `servers`. */
 const ROUND_US = 4_000_000;
@@ -44,9 +44,9 @@ const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
 
 export class LifecycleRun {
   readonly #seed: number;
-  readonly #trace: Trace;
-  readonly #environment: Environment;
-  readonly #operations: Outcomes = { done: 0, unknown: 0, failed: 0 };
+  readonly #trace: SimTrace;
+  readonly #environment: SimEnvironment;
+  readonly #operations: OutcomeCounts = { done: 0, unknown: 0, failed: 0 };
   #roundsLeft = 0;
   #round: Round | null = null;
   #failure: Violation | null = null;
@@ -56,7 +56,7 @@ export class LifecycleRun {
   constructor(seed: number, settings: SimulationSettings, onTrace: ((event: TraceEvent) => void) | null) {
     const timeline = new Timeline();
     this.#seed = seed;
-    this.#trace = new Trace(onTrace);
+    this.#trace = new SimTrace(onTrace);
     this.#environment = {
       timeline,
       settings,
@@ -116,7 +116,7 @@ export class LifecycleRun {
     this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {
       const site = new Site(this.#environment, members);
-      for (const machine of [...site.machines, site.spare]) machine.checksObligations = true;
+      for (const machine of [...site.machines, site.spare]) machine.checksDurability = true;
       await this.#runRounds(site).catch(this.#environment.fail);
       site.close();
       this.#round = null;
@@ -161,10 +161,10 @@ export class LifecycleRun {
       if (happens("forcedBesideLeader", 0.15)) await forceBesideLeader(site);
       if (happens("majorityUnmounted", 0.15)) await startWithoutVolumes(site);
       if (happens("forcedCluster", 0.1)) await forceCluster(site, (survivor) => clients.readAll(survivor));
-      if (happens("repeatedRestore", 0.1)) await restoreCluster(site);
+      if (happens("repeatedRestore", 0.1)) await restoreSiteFromBackup(site);
       if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
       if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
-      if (happens("mixedDamage", 0.2)) await damageMajority(site, clients);
+      if (happens("mixedDamage", 0.2)) await injectMixedDamage(site, clients);
       const isHealthy = await this.#runRound(site, clients);
       faults.count(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;

@@ -6,13 +6,13 @@ import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions, MemberOptions } from "../../server/options.ts";
 import type { AutoJoin } from "../../server/lifecycle/model/platform.ts";
-import type { RunningServer } from "../../server/server.ts";
+import type { ServingMember } from "../../server/server.ts";
 import { isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
-import { nameOf } from "../world/rpc/address-plan.ts";
+import { dnsNameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
 import { checkedPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
-import type { Ledger } from "./ledger.ts";
+import type { WriteLedger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { PORT, simulatedOptions } from "../world/rpc/system.ts";
 import { startMember } from "../../server/lifecycle/member-loop.ts";
@@ -24,7 +24,7 @@ const REBUILD_US = 500_000;
 /** The grace period between SIGTERM and SIGKILL. */
 const STOP_MS = 3000;
 
-export interface Flags {
+export interface MachineFlags {
   /** The addresses in --initial-cluster. */
   initialCluster: readonly string[];
   /** --initial-cluster-state, or --rejoin. */
@@ -43,14 +43,14 @@ interface MemberProcess {
   readonly clock: SimProcess;
   readonly stopping: AbortController;
   readonly exited: PromiseWithResolvers<void>;
-  server: RunningServer | null;
+  server: ServingMember | null;
 }
 
-export class Machine {
+export class SimMachine {
   readonly host: string;
   readonly address: string;
   readonly drive: Drive;
-  flags: Flags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
+  flags: MachineFlags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
   /** The message of the last error with which a process exited. */
   lastError = "";
   /** The errors of the starts that have given up on damaged files. */
@@ -59,7 +59,7 @@ export class Machine {
   isMasked = false;
   hasStartedWithFiles = false;
   /** Whether each start must find the term, vote and entries that were durable. All damage must then use `Ledger.damage`. */
-  checksObligations = false;
+  checksDurability = false;
   /** Replaces parts of the simulated system. */
   system: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
@@ -72,10 +72,10 @@ export class Machine {
   #process: MemberProcess | null = null;
   #isEnabled = false;
 
-  constructor(host: string, network: RpcNetwork, ledger: Ledger) {
+  constructor(host: string, network: RpcNetwork, ledger: WriteLedger) {
     this.host = host;
     const { settings } = network.environment;
-    this.#urlHost = networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? nameOf(host) : host;
+    this.#urlHost = networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? dnsNameOf(host) : host;
     this.address = `${this.#urlHost}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
     // Give each machine its own boot ids, so that a volume moved to another machine sees a new boot.
@@ -164,7 +164,7 @@ export class Machine {
     } else if (error !== null) fail(error);
     this.#process = null;
     if (this.#isEnabled) this.onExit();
-    if (member.server !== null && this.checksObligations) this.#checkMark();
+    if (member.server !== null && this.checksDurability) this.#checkSyncedEnd();
     member.clock.kill();
     this.drive.disk.killAll();
     this.#network.processEnded(member.clock);
@@ -175,10 +175,10 @@ export class Machine {
   }
 
   /** Checks the `synced-end` file as a power cut would leave it now. */
-  #checkMark(): void {
+  #checkSyncedEnd(): void {
     const { volume, disk } = this.drive;
     volume.obligations
-      .checkMark(this.host, disk.durableCopy().mount(), DATA_DIRECTORY)
+      .checkSyncedEnd(this.host, disk.durableCopy().mount(), DATA_DIRECTORY)
       .catch(this.#network.environment.fail);
   }
 
@@ -192,7 +192,7 @@ export class Machine {
     const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls, this.onLog);
     const system = { ...simulated.system, ...this.system };
     const createEngine: typeof system.createEngine = (parts) => {
-      if (this.checksObligations) drive.volume.obligations.resume(host, parts.recovered, parts.storage);
+      if (this.checksDurability) drive.volume.obligations.checkStart(host, parts.recovered, parts.storage);
       const { windowBytes } = this.#network.environment.settings;
       return system.createEngine({ ...parts, raftOptions: { ...parts.raftOptions, windowBytes } });
     };
@@ -219,12 +219,12 @@ export class Machine {
 }
 
 /** Translates flags as cli/commands/serve/etcd.ts does. */
-function intentOf(flags: Flags, address: string, clock: SimProcess): Intent {
+function intentOf(flags: MachineFlags, address: string, clock: SimProcess): Intent {
   const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
   if (flags.autoJoin !== undefined) return { kind: "automatic", ...flags.autoJoin(clock), origin };
   const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
   const id = Math.max(0, flags.initialCluster.indexOf(address));
-  const creations: Readonly<Record<Flags["state"], Creation>> = {
+  const creations: Readonly<Record<MachineFlags["state"], Creation>> = {
     new: { kind: "bootstrap", id, members, origin, sharedFlags: "flags" },
     existing: { kind: "added" },
     rejoin: { kind: "lost" },

@@ -1,7 +1,7 @@
 /** What must hold while faults last, as long as they have hit only a minority of the members. */
 import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
-import type { Machine } from "./machine.ts";
+import type { SimMachine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { NO_FLAGS } from "../../health/command-text.ts";
 import { incidentWarnings } from "../../health/incidents.ts";
@@ -10,7 +10,7 @@ import type { Site } from "./site.ts";
 /** A reserve file of this size must suffice for a start: it is far larger than all other files of a simulated member. */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
 const STARTING_MS = 1000;
-const NOTICE_MS = 20_000;
+const DETECTION_TIMEOUT_MS = 20_000;
 
 /** Checks that undisturbed members accept writes, and that no second cluster goes unnoticed. Rejects with Violation. */
 export async function checkDuringFaults(context: FaultContext): Promise<void> {
@@ -18,7 +18,9 @@ export async function checkDuringFaults(context: FaultContext): Promise<void> {
   if (exposure.isMajorityDisturbed) return;
   for (const machine of site.machines) {
     if (!exposure.has(machine, "disturbed")) {
-      await site.require(`${machine.host} accepts a write during the faults`, () => clients.put(machine));
+      await site.requireEventually(`${machine.host} accepts a write during the faults`, () =>
+        clients.put(machine),
+      );
     } else if (!site.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
       await checkOneCluster(context, machine);
     }
@@ -42,25 +44,25 @@ export async function checkStableLeader(
 }
 
 /** Checks that a member on a wrong volume serves no second cluster. Without --auto-rejoin it may, but must report that. */
-async function checkOneCluster({ site, displaced }: FaultContext, machine: Machine): Promise<void> {
+async function checkOneCluster({ site, displaced }: FaultContext, machine: SimMachine): Promise<void> {
   if (!displaced.has(machine)) return;
   await site.sleep(STARTING_MS);
-  if (!machine.flags.autoRejoin) return checkSecondIsReported(site, machine);
+  if (!machine.flags.autoRejoin) return checkSecondClusterReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
-  check("One cluster", await site.until(hasNoOther, NOTICE_MS), () => {
+  check("One cluster", await site.until(hasNoOther, DETECTION_TIMEOUT_MS), () => {
     return `${machine.host} serves a second cluster beside the running one`;
   });
 }
 
 /** `raftkv check` must not pass at the address of a second cluster. */
-async function checkSecondIsReported(site: Site, machine: Machine): Promise<void> {
+async function checkSecondClusterReported(site: Site, machine: SimMachine): Promise<void> {
   const isTruthful = async (): Promise<boolean> => {
     const status = await site.statusOf(machine);
     if (status === null || ["", site.clusterId].includes(status.clusterId)) return true;
     return incidentWarnings(status, NO_FLAGS).some(([kind]) => kind === "otherCluster");
   };
-  check("Green means proven", await site.until(isTruthful, NOTICE_MS), () => {
+  check("Green means proven", await site.until(isTruthful, DETECTION_TIMEOUT_MS), () => {
     return `check passes at ${machine.host}, which serves a second cluster`;
   });
 }

@@ -1,18 +1,18 @@
 /** What an operator does wrong, and the outages during which it happens. */
 import { END_MARK } from "../../engine/storage/server-files.ts";
-import type { Mistake, Outage } from "../faults/fault-kinds.ts";
-import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
-import type { Machine } from "./machine.ts";
+import type { OperatorMistake, Outage } from "../faults/fault-kinds.ts";
+import { halt, type FaultInjector, type FaultContext, type UndoFault } from "./fault.ts";
+import type { SimMachine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
 /** How long a member is down while an older copy is put back. The others elect a leader and replicate meanwhile. */
 const COPYING_MS = 2000;
 const STARTING_MS = 1000;
-/** Roughly the most file operations matching `STEP` in one rebuild or rejoin. */
+/** Roughly the most file operations matching `INTERRUPTIBLE_OPERATION` in one rebuild or rejoin. */
 const MAX_STEPS = 20;
-const STEP = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
+const INTERRUPTIBLE_OPERATION = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 
-export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
+export const OUTAGE_ACTIONS: Readonly<Record<Outage, FaultInjector>> = {
   async memberDown(context, machine) {
     await halt(context, machine);
     return () => machine.start();
@@ -28,9 +28,9 @@ export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
   },
 };
 
-export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
+export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> = {
   /** The member starts without its volume, which is mounted later: under the running member, or before its next start. */
-  missingVolume: displacing(async (context, machine) => {
+  missingVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure } = context;
     const [own, mountPoint] = [machine.drive.volume, new Volume()];
     await restartWith(context, machine, mountPoint);
@@ -45,20 +45,20 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
   }),
 
   /** The volume is replaced by an empty one. The operator adds --rejoin later, and leaves it in. */
-  emptiedVolume: displacing(async (context, machine) => {
+  emptiedVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, exposure } = context;
     if (site.machines.length === 1) return null;
     exposure.add(machine, "impaired");
     site.ledger.discard(await restartWith(context, machine, new Volume()));
     return async () => {
-      if (await site.votes(machine)) return;
+      if (await site.isVoting(machine)) return;
       machine.flags.state = "rejoin";
       machine.flags.initialCluster = site.machines.map(({ address }) => address);
       site.ledger.discard(await restartWith(context, machine, new Volume()));
     };
   }),
 
-  olderCopy: displacing(async (context, machine) => {
+  olderCopy: exclusiveVolumeFault(async (context, machine) => {
     const { site, exposure, backups } = context;
     const backup = backups.get(machine);
     if (backup === undefined || exposure.isMajorityDisturbed) return null;
@@ -70,7 +70,7 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
   }),
 
   /** A copy of the member starts at another address, beside the original or before it. The round removes it after the recovery. */
-  clonedVolume: displacing(async (context, machine) => {
+  clonedVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure, displaced } = context;
     const { spare } = site;
     if (site.machines.length === 1 || displaced.has(spare) || exposure.isMajorityDisturbed) return null;
@@ -86,7 +86,7 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
   }),
 
   /** With etcd's flags the files decide which member a process is, so this also swaps the addresses of two members. */
-  swappedVolumes: displacing(async (context, machine) => {
+  swappedVolumes: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure, displaced } = context;
     const other = random.pick(site.machines);
     if (displaced.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster) return null;
@@ -102,14 +102,14 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
       await site.sleep(STARTING_MS);
       const worksOrExits = async (): Promise<boolean> =>
         !machine.isServing || (await site.statusOf(machine))?.leaderId !== undefined;
-      await site.require(`${machine.host} follows a leader or exits`, worksOrExits);
+      await site.requireEventually(`${machine.host} follows a leader or exits`, worksOrExits);
     }
     return () => swap().then(() => void displaced.delete(other));
   }),
 };
 
 /** Kills the member, or cuts its power, after a random step of a start. It starts again at once. */
-export function interruptStart({ site, random }: FaultContext, machine: Machine): Undo {
+export function interruptStart({ site, random }: FaultContext, machine: SimMachine): UndoFault {
   const { timeline, faults } = site.environment;
   const interrupt = (): void => {
     faults.count("startInterrupted");
@@ -123,14 +123,14 @@ export function interruptStart({ site, random }: FaultContext, machine: Machine)
   };
   let stepsLeft = random.skewed(1, MAX_STEPS);
   machine.drive.onOperation = (name) => {
-    if (machine.isServing || !machine.hasStartedWithFiles || !STEP.test(name)) return;
+    if (machine.isServing || !machine.hasStartedWithFiles || !INTERRUPTIBLE_OPERATION.test(name)) return;
     stepsLeft -= 1;
     if (stepsLeft === 0) timeline.schedule(0, interrupt);
   };
   return () => void (machine.drive.onOperation = () => {});
 }
 
-function displacing(fault: Fault): Fault {
+function exclusiveVolumeFault(fault: FaultInjector): FaultInjector {
   return async (context, machine) => {
     const { displaced } = context;
     if (displaced.has(machine)) return null;
@@ -148,7 +148,7 @@ function displacing(fault: Fault): Fault {
 }
 
 /** Restarts the member on `volume`, and resolves to the former volume. */
-async function restartWith(context: FaultContext, machine: Machine, volume: Volume): Promise<Volume> {
+async function restartWith(context: FaultContext, machine: SimMachine, volume: Volume): Promise<Volume> {
   const former = machine.drive.volume;
   await halt(context, machine);
   machine.drive.mount(volume);

@@ -1,16 +1,16 @@
 /** Every member is damaged or behind, so none can rejoin. But one log has every write, and the cluster must return by itself (rule P21). */
 import { majority } from "../../engine/raft/quorum.ts";
-import { withoutPadding } from "../../engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../engine/storage/log/log-file.ts";
 import type { Clients } from "./clients.ts";
 import { requireAllWrites } from "./file-copies.ts";
-import type { Machine } from "./machine.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { END } from "../../engine/storage/log/log-record.ts";
 
 const SETTLING_MS = 1000;
 
 /** Resolves when the cluster is healthy again. Rejects with Violation. */
-export async function damageMajority(site: Site, clients: Clients): Promise<void> {
+export async function injectMixedDamage(site: Site, clients: Clients): Promise<void> {
   const { machines } = site;
   const { random, faults } = site.environment;
   if (machines.length < 3) return;
@@ -20,7 +20,7 @@ export async function damageMajority(site: Site, clients: Clients): Promise<void
   const behind = damaged.splice(majority(machines.length) - 1);
   for (const machine of behind) machine.kill();
   for (let left = random.int(2, 8); left > 0; left--)
-    await site.require(`${complete.host} accepts a write`, () => clients.put(complete));
+    await site.requireEventually(`${complete.host} accepts a write`, () => clients.put(complete));
   clients.areWriting = false;
   await site.sleep(SETTLING_MS);
   for (const machine of machines) machine.kill();
@@ -33,21 +33,21 @@ export async function damageMajority(site: Site, clients: Clients): Promise<void
     await site.sleep(random.pick([0, 3000]));
   }
   await requireAllWrites(site, clients);
-  site.ledger.repaired();
+  site.ledger.markRepaired();
   clients.areWriting = true;
 }
 
-export function destroyStateFile(site: Site, { host, drive: { volume } }: Machine): void {
+export function destroyStateFile(site: Site, { host, drive: { volume } }: SimMachine): void {
   site.record(`the disk of ${host} zeroes its state file`);
   for (const { path, file } of volume.files())
     if (/^server_\d+\.json$/.test(path)) file.overwrite(0, new Uint8Array(file.size));
   volume.sync();
 }
 
-export function cutLog(site: Site, { host, drive: { volume } }: Machine): void {
+export function cutLog(site: Site, { host, drive: { volume } }: SimMachine): void {
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
-  const bytes = withoutPadding(found.file.read());
+  const bytes = stripLogPadding(found.file.read());
   // Cut at a record boundary, because `Ledger` would count the value in a partial record as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(END) + 1;
   site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);

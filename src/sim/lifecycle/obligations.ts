@@ -15,26 +15,26 @@ import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state
 import { termsOf } from "../../engine/raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import { readSyncedEnd } from "../../engine/storage/recovery/log-recovery.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import type { Recovered, Storage } from "../../engine/storage/storage.ts";
+import type { RecoveredStorage, Storage } from "../../engine/storage/storage.ts";
 import { check } from "../checks/violation.ts";
 
-export class Obligations {
+export class DurabilityObligations {
   /** Whether a fault has hit the log in this round. */
   isLogDamaged = false;
   /** Whether a fault has hit the `synced-end` file, which records the last synced entry, in this round. */
   isMarkDamaged = false;
   /** Whether the power was cut since the last start, so that the `synced-end` file may lag. */
   hasLostPower = false;
-  #identity: Identity | null = null;
+  #identity: ServerIdentity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
   /** The end of the snapshot, and the entries after it. */
   #log: readonly SnapshotPosition[] = [];
 
-  copy(): Obligations {
-    const copy: Obligations = Object.assign(new Obligations(), this);
+  copy(): DurabilityObligations {
+    const copy: DurabilityObligations = Object.assign(new DurabilityObligations(), this);
     copy.#identity = this.#identity;
     copy.#hardState = this.#hardState;
     copy.#log = this.#log;
@@ -42,12 +42,12 @@ export class Obligations {
   }
 
   /** Stops requiring the entries, because faults may have removed them undetectably. */
-  waiveLog(): void {
+  tolerateLogLoss(): void {
     this.#log = [];
   }
 
   /** Checks what a start has found, and records what the member persists from now on. Throws Violation. */
-  resume(host: string, recovered: Recovered, storage: Storage): void {
+  checkStart(host: string, recovered: RecoveredStorage, storage: Storage): void {
     const { identity, hardState, log } = recovered;
     const { incarnation = 0 } = identity;
     const end = endOf(recovered);
@@ -75,7 +75,7 @@ export class Obligations {
   }
 
   /** Checks that a `synced-end` file which claims to be exact covers the last durable entry. Rejects with Violation. */
-  async checkMark(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
+  async checkSyncedEnd(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
     const [identity, end] = [this.#identity, this.#log.at(-1)];
     if (identity === null || end === undefined || this.isMarkDamaged) return;
     const { directory } = serverFiles(stateDirectory, identity.serverId);
@@ -95,7 +95,7 @@ export class Obligations {
     this.#hardState = changes.hardState ?? this.#hardState;
   }
 
-  #checkHardState(host: string, recovered: Recovered): void {
+  #checkHardState(host: string, recovered: RecoveredStorage): void {
     const { currentTerm, votedFor, abstainsUntil } = this.#hardState;
     const found = recovered.hardState;
     const hasVote = found.currentTerm === currentTerm && (votedFor === null || found.votedFor === votedFor);
@@ -106,7 +106,7 @@ export class Obligations {
     });
   }
 
-  #checkLog(host: string, { hardState, snapshot, log }: Recovered): void {
+  #checkLog(host: string, { hardState, snapshot, log }: RecoveredStorage): void {
     const covered = snapshot?.info.position ?? ORIGIN;
     // A snapshot has only committed entries, so it may replace a log that contradicts it.
     if (this.#log.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
@@ -140,7 +140,7 @@ function abstainsFor({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPo
   return hasLostEnd === true ? !endsBefore(abstainsUntil, entry) : abstainsUntil.index >= entry.index;
 }
 
-function endOf({ log }: Recovered): SnapshotPosition {
+function endOf({ log }: RecoveredStorage): SnapshotPosition {
   return log.entries.at(-1) ?? log.base;
 }
 

@@ -3,14 +3,14 @@ import { compareAt } from "../../health/member-calls.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
 import type { Clients } from "./clients.ts";
-import { abandon, emptyVolume } from "./disasters.ts";
+import { abandonCluster, emptyVolume } from "./disasters.ts";
 import { writesOn } from "./ledger.ts";
-import type { Machine } from "./machine.ts";
+import type { SimMachine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { Volume } from "./volume.ts";
 
 /** The time within which a member records on disk that a write is committed. */
-const HINT_MS = 2500;
+const COMMIT_HINT_MS = 2500;
 const ELECTION_MS = 2000;
 
 /** Resolves when the cluster is healthy again. `whileForked` runs when all members are started. Rejects with Violation. */
@@ -31,7 +31,7 @@ export async function rollBackMajority(
   site.record(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
   environment.faults.count("rolledBackMajority");
   const lost = ledger.acknowledged.slice(kept.length);
-  await abandon(site, kept);
+  await abandonCluster(site, kept);
   const evidence = new Map(
     witnesses.map((machine) => [machine, writesOn(machine.drive.volume).intersection(new Set(lost))]),
   );
@@ -40,7 +40,7 @@ export async function rollBackMajority(
     machine.drive.mount(copy);
     machine.start();
   }
-  for (const machine of rolledBack) await site.adopt(machine);
+  for (const machine of rolledBack) await site.adoptClusterOf(machine);
   await makeHistory(site, clients, rolledBack);
 
   if (random.chance(0.5))
@@ -51,11 +51,11 @@ export async function rollBackMajority(
     await site.sleep(random.pick([0, 2000]));
   }
   if (whileForked !== undefined) await whileForked();
-  await site.require("the members with the lost writes stop", () =>
+  await site.requireEventually("the members with the lost writes stop", () =>
     witnesses.every(({ lastError }) => lastError.includes("another history")),
   );
   await requireReported(site, rolledBack, witnesses.length);
-  await site.sleep(HINT_MS);
+  await site.sleep(COMMIT_HINT_MS);
   for (const [machine, writes] of evidence) {
     check(
       "Last copy is kept",
@@ -66,44 +66,44 @@ export async function rollBackMajority(
     machine.flags.state = "rejoin";
     machine.flags.initialCluster = machines.map(({ address }) => address);
     machine.start();
-    await site.require(`${machine.host} votes`, () => site.votes(machine));
+    await site.requireEventually(`${machine.host} votes`, () => site.isVoting(machine));
   }
   await requireReported(site, machines, 0);
-  await site.require("the members have the same keys", () => areEqual(site));
+  await site.requireEventually("the members have the same keys", () => areEqual(site));
 }
 
 /** Copies the volumes at once. Often all members restart then, so that both histories go on with the same index and term. */
 export async function copyVolumes(
   site: Site,
-  machines: readonly Machine[],
-): Promise<ReadonlyMap<Machine, Volume>> {
+  machines: readonly SimMachine[],
+): Promise<ReadonlyMap<SimMachine, Volume>> {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
   if (site.environment.random.chance(0.5)) {
     for (const machine of site.machines) machine.kill();
     for (const machine of site.machines) machine.start();
-    for (const machine of site.machines) await site.adopt(machine);
+    for (const machine of site.machines) await site.adoptClusterOf(machine);
   }
   return copies;
 }
 
 /** Restarts all members with these volumes, and resolves when they serve. */
-export async function putBack(site: Site, copies: ReadonlyMap<Machine, Volume>): Promise<void> {
+export async function restoreVolumes(site: Site, copies: ReadonlyMap<SimMachine, Volume>): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(1000);
   for (const [machine, copy] of copies) {
     machine.drive.mount(copy);
     machine.start();
   }
-  for (const machine of site.machines) await site.adopt(machine);
+  for (const machine of site.machines) await site.adoptClusterOf(machine);
 }
 
 /** Adds a random number of terms and writes, so that either history may have the higher term or the longer log. */
-async function makeHistory(site: Site, clients: Clients, machines: readonly Machine[]): Promise<void> {
+async function makeHistory(site: Site, clients: Clients, machines: readonly SimMachine[]): Promise<void> {
   const { random } = site.environment;
   for (let terms = random.int(0, 2); terms >= 0; terms--) {
     for (const machine of machines)
-      await site.require(`${machine.host} accepts a write`, () => clients.put(machine));
-    await site.sleep(HINT_MS * random.int(1, 2));
+      await site.requireEventually(`${machine.host} accepts a write`, () => clients.put(machine));
+    await site.sleep(COMMIT_HINT_MS * random.int(1, 2));
     if (terms === 0) return;
     for (const machine of machines) machine.kill();
     for (const machine of machines) machine.start();
@@ -111,7 +111,7 @@ async function makeHistory(site: Site, clients: Clients, machines: readonly Mach
 }
 
 /** Runs only a majority that has members of both histories. They must not vote for each other. */
-async function checkNoElection(site: Site, mixed: readonly Machine[]): Promise<void> {
+async function checkNoElection(site: Site, mixed: readonly SimMachine[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   for (const machine of mixed) machine.start();
   const hasLeader = async (): Promise<boolean> => {
@@ -125,10 +125,10 @@ async function checkNoElection(site: Site, mixed: readonly Machine[]): Promise<v
   );
 }
 
-async function requireReported(site: Site, machines: readonly Machine[], count: number): Promise<void> {
+async function requireReported(site: Site, machines: readonly SimMachine[], count: number): Promise<void> {
   for (const machine of machines) {
     const reports = async (): Promise<boolean> => (await site.statusOf(machine))?.forked?.length === count;
-    await site.require(`${machine.host} reports ${count} members with another history`, reports);
+    await site.requireEventually(`${machine.host} reports ${count} members with another history`, reports);
   }
 }
 

@@ -1,39 +1,53 @@
 /** One round: random faults hit a healthy cluster, the operator undoes the reversible ones, and all data must be served again. */
 import { check } from "../checks/violation.ts";
-import { DISK_FAULTS, MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
+import { DISK_FAULTS, OPERATOR_MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
 import type { Clients } from "./clients.ts";
 import { DISK_FAULT_ACTIONS, giveUpMissingValues } from "./disk-faults.ts";
-import { Exposure } from "./exposure.ts";
-import { halt, type FaultContext, type Undo } from "./fault.ts";
-import type { Machine } from "./machine.ts";
+import { FaultExposure } from "./exposure.ts";
+import { halt, type FaultContext, type UndoFault } from "./fault.ts";
+import type { SimMachine } from "./machine.ts";
 import { interruptStart, MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { Site } from "./site.ts";
 import { checkDuringFaults, checkReserveIsUsed, checkStableLeader } from "./minority-checks.ts";
 
 const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
 /** These faults expose bugs mostly in combination with others, so they are injected three times as often. */
-const FREQUENT = ["lostWrites", "lostCache", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
-const KINDS = [...DISK_FAULTS, ...MISTAKES, ...FREQUENT, ...FREQUENT];
+const FREQUENT_FAULTS = [
+  "lostWrites",
+  "lostCache",
+  "lastCopy",
+  "missingVolume",
+  "ENOSPC",
+  "EIO",
+  "EACCES",
+] as const;
+const WEIGHTED_FAULTS = [...DISK_FAULTS, ...OPERATOR_MISTAKES, ...FREQUENT_FAULTS, ...FREQUENT_FAULTS];
 /** The faults from which a member recovers by a rebuild or a rejoin. */
-const DAMAGE = ["zeroedBlock", "misdirectedBlock", "shortFile", "missingFile", "lostCache"] as const;
+const REPAIRABLE_FAULTS = [
+  "zeroedBlock",
+  "misdirectedBlock",
+  "shortFile",
+  "missingFile",
+  "lostCache",
+] as const;
 /** The possible pauses after a fault. The longest lets the scrubbers find damage, and members repair it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long to wait for a cluster that is allowed to stay down. */
 const GRACE_MS = 10_000;
 /** The delay between stopping or starting two members: enough for an election and a few calls. */
-const TURN_MS = 2000;
+const STAGGER_MS = 2000;
 
 export class Round {
-  readonly exposure: Exposure;
+  readonly exposure: FaultExposure;
   readonly #site: Site;
   readonly #clients: Clients;
   readonly #context: FaultContext;
   /** The machine that gets most faults. The first machine is preferred, because its flags may differ from the others'. */
-  readonly #victim: Machine;
-  readonly #undos: Undo[] = [];
+  readonly #victim: SimMachine;
+  readonly #undos: UndoFault[] = [];
 
   constructor(site: Site, clients: Clients) {
-    this.exposure = new Exposure(site.machines.length);
+    this.exposure = new FaultExposure(site.machines.length);
     this.#site = site;
     this.#clients = clients;
     this.#victim = site.environment.random.pick([site.machines[0], ...site.machines]);
@@ -76,7 +90,7 @@ export class Round {
   /** Runs a round with a single damaged file. It is fast, and a cluster of several members must always recover fully. */
   async runShort(): Promise<boolean> {
     const { random, settings } = this.#site.environment;
-    const kind = random.pick(DAMAGE);
+    const kind = random.pick(REPAIRABLE_FAULTS);
     if (!settings.lifecycle?.includes(kind)) return true;
     const { host, damagedStarts } = this.#victim;
     const before = damagedStarts.length;
@@ -92,12 +106,14 @@ export class Round {
 
   #injectAny(): Promise<void> {
     const { random, settings } = this.#site.environment;
-    const [first = "memberDown", ...others] = KINDS.filter((kind) => settings.lifecycle?.includes(kind));
+    const [first = "memberDown", ...others] = WEIGHTED_FAULTS.filter((kind) =>
+      settings.lifecycle?.includes(kind),
+    );
     const machine = random.chance(0.75) ? this.#victim : random.pick(this.#site.machines);
     return this.#inject(random.pick([first, ...others]), machine);
   }
 
-  async #inject(kind: keyof typeof ACTIONS, machine: Machine): Promise<void> {
+  async #inject(kind: keyof typeof ACTIONS, machine: SimMachine): Promise<void> {
     const site = this.#site;
     site.record(`${kind} at ${machine.host}`);
     this.exposure.add(machine);
@@ -117,7 +133,7 @@ export class Round {
    * Stops all members under load, so that no member can repair the faults that follow at once. Resolves to their order. The victim is in
    * the middle: the members before it are behind, and form a majority with it.
    */
-  async #stopInTurn(): Promise<readonly Machine[]> {
+  async #stopInTurn(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
     const order = others.toSpliced(others.length >> 1, 0, this.#victim);
     this.#clients.areWriting = true;
@@ -126,18 +142,18 @@ export class Round {
       machine.isMasked = true;
       await halt(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length)
-        await this.#site.sleep(this.#context.random.pick([300, TURN_MS]));
+        await this.#site.sleep(this.#context.random.pick([300, STAGGER_MS]));
     }
     this.#clients.areWriting = false;
     return order;
   }
 
   /** Starts the members one by one, so that the first majority must recover without the rest. */
-  async #startInTurn(order: readonly Machine[]): Promise<void> {
+  async #startInTurn(order: readonly SimMachine[]): Promise<void> {
     for (const machine of order) {
       machine.isMasked = false;
       machine.start();
-      await this.#site.sleep(TURN_MS);
+      await this.#site.sleep(STAGGER_MS);
     }
   }
 
@@ -161,7 +177,8 @@ export class Round {
     if (!this.#mayStayDown) await checkReserveIsUsed(this.#context);
     for (const { drive } of site.machines) drive.disk.capacityBytes = Infinity;
     if (!(await this.#awaitService())) return false;
-    if (!exposure.mayLoseWrites) await site.require("the duplicate exits", () => !site.spare.isServing);
+    if (!exposure.mayLoseWrites)
+      await site.requireEventually("the duplicate exits", () => !site.spare.isServing);
     site.spare.kill();
     // Restart the damaged members, because a start finds damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
@@ -173,8 +190,8 @@ export class Round {
       machine.start();
     }
     if (!(await this.#awaitService())) return false;
-    const hasAllValues = site.ledger.lost().size === 0;
-    site.ledger.repaired();
+    const hasAllValues = site.ledger.lostWrites().size === 0;
+    site.ledger.markRepaired();
     this.#clients.areWriting = true;
     return !exposure.mayLoseWrites && hasAllValues;
   }
@@ -189,8 +206,9 @@ export class Round {
     if (site.ledger.destroyed.size > 0) await giveUpMissingValues(site);
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
-        (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
-      if (!this.#mayStayDown) await site.require(`${machine.host} votes, and serves all writes`, serves);
+        (await site.isVoting(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+      if (!this.#mayStayDown)
+        await site.requireEventually(`${machine.host} votes, and serves all writes`, serves);
       else if (!(await site.until(serves, GRACE_MS))) return false;
     }
     return true;

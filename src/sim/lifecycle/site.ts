@@ -4,17 +4,17 @@ import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
 import { askStatus } from "../../net/probe.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { Violation } from "../checks/violation.ts";
-import type { Environment } from "../environment.ts";
-import { Fields, nested, request, type EtcdRequest } from "../world/clients/etcd-messages.ts";
+import type { SimEnvironment } from "../environment.ts";
+import { ProtoFields, nestedField, request, type SimEtcdRequest } from "../world/clients/etcd-messages.ts";
 import { range } from "../world/cluster.ts";
 import { SimProcess } from "../world/process.ts";
-import { Ledger } from "./ledger.ts";
-import { Machine } from "./machine.ts";
+import { WriteLedger } from "./ledger.ts";
+import { SimMachine } from "./machine.ts";
 import { RpcNetwork } from "../world/rpc/rpc-network.ts";
 import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { OPERATOR } from "../world/rpc/address-plan.ts";
@@ -27,12 +27,12 @@ const POLL_MS = 250;
 const RECOVERY_MS = 90_000;
 
 export class Site {
-  readonly environment: Environment;
+  readonly environment: SimEnvironment;
   readonly network: RpcNetwork;
-  readonly ledger: Ledger;
-  readonly machines: readonly [Machine, ...Machine[]];
+  readonly ledger: WriteLedger;
+  readonly machines: readonly [SimMachine, ...SimMachine[]];
   /** A machine outside the cluster, for example to start a clone of a member. */
-  readonly spare: Machine;
+  readonly spare: SimMachine;
   /** The clock of the operator and the clients. */
   readonly clock: SimProcess;
   readonly authenticator: Authenticator;
@@ -43,15 +43,15 @@ export class Site {
   #etcdClusterId = 0n;
 
   /** `neighbour`: another cluster, whose network this one shares. */
-  constructor(environment: Environment, members: number, neighbour: Site | null = null) {
+  constructor(environment: SimEnvironment, members: number, neighbour: Site | null = null) {
     this.environment = environment;
     this.cutOff = neighbour?.cutOff ?? new Set();
     this.network =
       neighbour?.network ??
       new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
-    this.ledger = new Ledger(environment);
-    const machine = (host: string): Machine =>
-      new Machine(neighbour === null ? host : `far-${host}`, this.network, this.ledger);
+    this.ledger = new WriteLedger(environment);
+    const machine = (host: string): SimMachine =>
+      new SimMachine(neighbour === null ? host : `far-${host}`, this.network, this.ledger);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spare = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
@@ -63,22 +63,24 @@ export class Site {
   async create(): Promise<void> {
     const { random } = this.environment;
     const [first] = this.machines;
-    const founders = random.chance(0.5) ? [first] : this.machines;
+    const initialMembers = random.chance(0.5) ? [first] : this.machines;
     const autoRejoin = random.chance(0.8);
-    this.record(`bootstraps ${founders.length} of the members${autoRejoin ? ", with --auto-rejoin" : ""}`);
+    this.record(
+      `bootstraps ${initialMembers.length} of the members${autoRejoin ? ", with --auto-rejoin" : ""}`,
+    );
     for (const machine of this.machines) machine.flags.autoRejoin = autoRejoin;
-    for (const machine of founders) {
-      machine.flags.initialCluster = founders.map(({ address }) => address);
+    for (const machine of initialMembers) {
+      machine.flags.initialCluster = initialMembers.map(({ address }) => address);
       machine.start();
     }
-    await this.adopt(first);
-    await this.grow(founders);
+    await this.adoptClusterOf(first);
+    await this.grow(initialMembers);
     if (random.chance(0.4)) await this.enableAuthentication();
   }
 
   /** Waits until the machine serves, and from then on trusts only responses with its cluster id. */
-  async adopt(machine: Machine): Promise<void> {
-    await this.require(`${machine.host} serves`, async () => {
+  async adoptClusterOf(machine: SimMachine): Promise<void> {
+    await this.requireEventually(`${machine.host} serves`, async () => {
       const answer = await this.call(machine, request("KV/Range", [1, "any"]));
       const status = await this.statusOf(machine);
       if (typeof answer === "string" || status === null) return false;
@@ -88,37 +90,37 @@ export class Site {
   }
 
   /** Ignores the answers of the present cluster from now on. */
-  disown(): void {
+  forgetClusterId(): void {
     this.#etcdClusterId = 0n;
   }
 
-  /** Adds all other machines to the cluster of `founders`, one at a time. */
-  async grow(founders: readonly Machine[]): Promise<void> {
-    const members = [...founders];
-    const [first = this.machines[0]] = founders;
-    for (const machine of this.machines.filter((each) => !founders.includes(each))) {
+  /** Adds all other machines to the cluster of `initialMembers`, one at a time. */
+  async grow(initialMembers: readonly SimMachine[]): Promise<void> {
+    const members = [...initialMembers];
+    const [first = this.machines[0]] = initialMembers;
+    for (const machine of this.machines.filter((each) => !initialMembers.includes(each))) {
       this.record(`adds ${machine.host}`);
       await this.#change(first, request("Cluster/MemberAdd", [1, `http://${machine.address}`]));
       members.push(machine);
       machine.flags.initialCluster = members.map(({ address }) => address);
       machine.flags.state = "existing";
       machine.start();
-      await this.require(`${machine.host} votes`, () => this.votes(machine));
+      await this.requireEventually(`${machine.host} votes`, () => this.isVoting(machine));
     }
   }
 
   async enableAuthentication(): Promise<void> {
     const [first] = this.machines;
     this.record("enables authentication");
-    await this.#change(first, request("Auth/UserAdd", [1, "root"], nested(3, [1, 1])));
+    await this.#change(first, request("Auth/UserAdd", [1, "root"], nestedField(3, [1, 1])));
     await this.#change(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
     await this.#change(first, request("Auth/AuthEnable"));
     await this.sleep(1000);
     this.hasUsers = true;
   }
 
-  #change(machine: Machine, change: EtcdRequest): Promise<void> {
-    return this.require(`${change.method} succeeds`, async () => {
+  #change(machine: SimMachine, change: SimEtcdRequest): Promise<void> {
+    return this.requireEventually(`${change.method} succeeds`, async () => {
       const answer = await this.call(machine, change);
       return typeof answer !== "string" || answer.includes("already exist");
     });
@@ -126,30 +128,36 @@ export class Site {
 
   /** Resolves to the response of etcd's API, or to the text of the error. */
   call(
-    { address }: Machine,
-    { method, body }: EtcdRequest,
+    { address }: SimMachine,
+    { method, body }: SimEtcdRequest,
     dialer: Dialer = this.authenticator.asServer,
-  ): Promise<Fields | string> {
+  ): Promise<ProtoFields | string> {
     const { grpc } = new RpcClient("KeyValueStore", address, dialer);
     return new Promise((resolve) => {
-      callUnary(grpc, pathOf(method), frameMessage(body), { timeoutMs: CALL_MS }, (answer, { error }) => {
-        grpc.close();
-        resolve(answer === null ? (error?.message ?? "") : new Fields(answer));
-      });
+      sendUnaryRequest(
+        grpc,
+        pathOf(method),
+        frameMessage(body),
+        { timeoutMs: CALL_MS },
+        (answer, { error }) => {
+          grpc.close();
+          resolve(answer === null ? (error?.message ?? "") : new ProtoFields(answer));
+        },
+      );
     });
   }
 
   /** Returns whether a call has succeeded at the real cluster, and not at one that a member without files has created. */
-  isGenuine(answer: Fields | string): answer is Fields {
+  isFromRealCluster(answer: ProtoFields | string): answer is ProtoFields {
     return typeof answer !== "string" && clusterOf(answer) === this.#etcdClusterId;
   }
 
-  async statusOf({ address }: Machine): Promise<ServerStatus | null> {
+  async statusOf({ address }: SimMachine): Promise<ServerStatus | null> {
     const status = await askStatus(this.authenticator.dialer, address, CALL_MS);
     return status instanceof RaftKvError ? null : status;
   }
 
-  async votes(machine: Machine): Promise<boolean> {
+  async isVoting(machine: SimMachine): Promise<boolean> {
     const status = await this.statusOf(machine);
     if (status === null || status.clusterId !== this.clusterId || status.abstains) return false;
     return status.members.some(({ id, voter }) => id === status.id && voter);
@@ -163,7 +171,7 @@ export class Site {
   }
 
   /** Rejects with Violation if the condition does not hold in time. */
-  async require(what: string, holds: () => Promise<boolean> | boolean): Promise<void> {
+  async requireEventually(what: string, holds: () => Promise<boolean> | boolean): Promise<void> {
     if (await this.until(holds)) return;
     const down = this.machines.filter(({ isServing }) => !isServing);
     const reasons = down.map(({ host, lastError }) => `${host} does not serve. Its last exit: ${lastError}`);
@@ -187,6 +195,6 @@ export class Site {
   }
 }
 
-export function clusterOf(response: Fields): bigint {
+export function clusterOf(response: ProtoFields): bigint {
   return response.messages(1)[0]?.bigInteger(1) ?? 0n;
 }

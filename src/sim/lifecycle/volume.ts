@@ -1,11 +1,11 @@
 import { readFragment } from "../../engine/storage/rebuild/log-fragment.ts";
 import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
-import { Obligations } from "./obligations.ts";
+import { DurabilityObligations } from "./obligations.ts";
 
-const OWN_LOG = /^server_\d+\/log-/;
+const LOG_PATH = /^server_\d+\/log-/;
 /** Matches the member's current `synced-end` file, but not one in a set-aside directory. */
-const OWN_MARK = /^server_\d+\/synced-end$/;
+const SYNCED_END_PATH = /^server_\d+\/synced-end$/;
 
 export interface VolumeFile {
   /** The path relative to the volume's root. */
@@ -18,9 +18,12 @@ export interface VolumeFile {
 /** What can be mounted at the data directory of a machine. */
 export class Volume {
   readonly root: MemoryDirectory;
-  readonly obligations: Obligations;
+  readonly obligations: DurabilityObligations;
 
-  constructor(root: MemoryDirectory = new MemoryDirectory(), obligations: Obligations = new Obligations()) {
+  constructor(
+    root: MemoryDirectory = new MemoryDirectory(),
+    obligations: DurabilityObligations = new DurabilityObligations(),
+  ) {
     this.obligations = obligations;
     this.root = root;
   }
@@ -40,19 +43,19 @@ export class Volume {
 
   /** Returns the files of the log that are not set aside, in order. */
   logFiles(): readonly VolumeFile[] {
-    return this.dataFiles().filter(({ path }) => OWN_LOG.test(path));
+    return this.dataFiles().filter(({ path }) => LOG_PATH.test(path));
   }
 
   notePowerCut(): void {
     this.obligations.hasLostPower = true;
-    this.#waiveHiddenLoss();
+    this.#tolerateUndetectableLoss();
   }
 
   /** Must be called after a fault has changed the file. */
   noteDamage({ path }: VolumeFile): void {
-    this.obligations.isLogDamaged ||= OWN_LOG.test(path);
-    this.obligations.isMarkDamaged ||= OWN_MARK.test(path);
-    this.#waiveHiddenLoss();
+    this.obligations.isLogDamaged ||= LOG_PATH.test(path);
+    this.obligations.isMarkDamaged ||= SYNCED_END_PATH.test(path);
+    this.#tolerateUndetectableLoss();
   }
 
   /** Notes that the member has started since the last damage. */
@@ -62,12 +65,12 @@ export class Volume {
   }
 
   /** Tolerates lost entries after a power cut if the log still reaches `synced-end`. Such damage looks like a torn write. */
-  #waiveHiddenLoss(): void {
+  #tolerateUndetectableLoss(): void {
     if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
-    const mark = this.files().find(({ path }) => OWN_MARK.test(path));
+    const mark = this.files().find(({ path }) => SYNCED_END_PATH.test(path));
     const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");
     const fragments = this.logFiles().map(({ name, file }) => readFragment(name, Buffer.from(file.read())));
-    if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.obligations.waiveLog();
+    if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.obligations.tolerateLogLoss();
   }
 
   /** Writes back the page cache, as an unmount does. */

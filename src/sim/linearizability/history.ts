@@ -55,14 +55,14 @@ export interface CompareAndSwap extends Invocation {
   readonly outcome: CompareAndSwapObservation;
 }
 
-export type Operation = Put | Get | CompareAndSwap;
+export type HistoryOperation = Put | Get | CompareAndSwap;
 
 /** Records operations as they are invoked. An operation without a result counts as unknown or unanswered. */
-export class History {
-  readonly #operations: Operation[] = [];
+export class OperationHistory {
+  readonly #operations: HistoryOperation[] = [];
 
   /** The operations in the order of their invocation. */
-  get operations(): readonly Operation[] {
+  get operations(): readonly HistoryOperation[] {
     return this.#operations;
   }
 
@@ -89,7 +89,7 @@ export class History {
     return this.#begin(swap, (outcome) => ({ ...swap, outcome }));
   }
 
-  #begin<O>(begun: Operation, withResult: (outcome: O) => Operation): (outcome: O) => void {
+  #begin<O>(begun: HistoryOperation, withResult: (outcome: O) => HistoryOperation): (outcome: O) => void {
     const place = this.#operations.push(begun) - 1;
     return (outcome) => {
       assert(this.#operations[place] === begun, `an operation has two results: ${describeOperation(begun)}`);
@@ -99,12 +99,12 @@ export class History {
 }
 
 /** Returns when the client got its answer; null: never. */
-export function completedAt({ outcome }: Operation): number | null {
+export function completedAt({ outcome }: HistoryOperation): number | null {
   return "completedAt" in outcome ? outcome.completedAt : null;
 }
 
 /** Returns one line, such as `a: put "1" [0, 5]`, `b: get -> missing [2, 3]` or `c: put "2" unknown [4, …)`. */
-export function describeOperation(operation: Operation): string {
+export function describeOperation(operation: HistoryOperation): string {
   const completed = completedAt(operation);
   const times = `[${operation.invokedAt}, ${completed === null ? "…)" : `${completed}]`}`;
   return `${operation.client}: ${describeCall(operation)}${describeOutcome(operation)} ${times}`;
@@ -119,7 +119,7 @@ export function describeValue(value: Value): string {
   return JSON.stringify(cut);
 }
 
-function describeCall(operation: Operation): string {
+function describeCall(operation: HistoryOperation): string {
   switch (operation.kind) {
     case "put":
       return `put ${describeValue(operation.value)}`;
@@ -130,7 +130,7 @@ function describeCall(operation: Operation): string {
   }
 }
 
-function describeOutcome({ outcome }: Operation): string {
+function describeOutcome({ outcome }: HistoryOperation): string {
   if ("value" in outcome) return ` -> ${describeValue(outcome.value)}`;
   return outcome.kind === "ok" ? "" : ` ${outcome.kind}`;
 }

@@ -14,10 +14,10 @@
  *     b: put "2" [10, 15]: would overwrite "1", which is still needed
  *     c: get -> "1" [20, 25]: comes after b: put "2" [10, 15]
  */
-import { completedAt, describeOperation, describeValue, type Operation } from "./history.ts";
+import { completedAt, describeOperation, describeValue, type HistoryOperation } from "./history.ts";
 import { searchLinearization, type DeadEnd } from "./linearization-search.ts";
 import { StepBudget } from "./pending-accesses.ts";
-import { registerOf, type Access } from "./register-access.ts";
+import { registerOf, type RegisterAccess } from "./register-access.ts";
 
 export type Verdict =
   | { readonly kind: "linearizable" }
@@ -37,7 +37,10 @@ export interface CheckOptions {
 const DEFAULT_MAX_STEPS = 50_000_000;
 
 /** Returns a violation if there is one, even if another key is undecided. `operations` can be in any order. */
-export function checkLinearizability(operations: readonly Operation[], options: CheckOptions = {}): Verdict {
+export function checkLinearizability(
+  operations: readonly HistoryOperation[],
+  options: CheckOptions = {},
+): Verdict {
   const { maxSteps = DEFAULT_MAX_STEPS } = options;
   let verdict: Verdict = { kind: "linearizable" };
   for (const [key, ofKey] of Map.groupBy(operations, (operation) => operation.key)) {
@@ -55,8 +58,8 @@ export function checkLinearizability(operations: readonly Operation[], options: 
 const MAX_LINES = 12;
 
 /** The part of a history up to the completion that makes it a violation. */
-interface Beginning {
-  readonly operations: readonly Operation[];
+interface ViolatingPrefix {
+  readonly operations: readonly HistoryOperation[];
   readonly until: number;
   readonly deadEnd: DeadEnd;
 }
@@ -64,7 +67,7 @@ interface Beginning {
 /** `operations` are those on one key. The search for an order ended at `deadEnd`. */
 function explainViolation(
   key: string,
-  operations: readonly Operation[],
+  operations: readonly HistoryOperation[],
   deadEnd: DeadEnd,
   maxSteps: number,
 ): readonly string[] {
@@ -88,11 +91,15 @@ function explainViolation(
 }
 
 /** Finds the first completion that makes the history a violation, by bisection: later operations cannot repair it. */
-function shortestViolation(operations: readonly Operation[], deadEnd: DeadEnd, maxSteps: number): Beginning {
+function shortestViolation(
+  operations: readonly HistoryOperation[],
+  deadEnd: DeadEnd,
+  maxSteps: number,
+): ViolatingPrefix {
   const times = operations.map(completedAt).filter((at) => at !== null);
   const completions = [...new Set(times)].toSorted((a, b) => a - b);
   let [low, high] = [0, completions.length - 1];
-  let shortest: Beginning = { operations, until: completions[high] ?? Infinity, deadEnd };
+  let shortest: ViolatingPrefix = { operations, until: completions[high] ?? Infinity, deadEnd };
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
     const until = completions[middle] ?? Infinity;
@@ -110,14 +117,18 @@ function shortestViolation(operations: readonly Operation[], deadEnd: DeadEnd, m
 }
 
 /** Returns the operation as it was known at `until`: without an outcome, if it completed later. */
-function asKnownAt(operation: Operation, until: number): Operation {
+function asKnownAt(operation: HistoryOperation, until: number): HistoryOperation {
   if ((completedAt(operation) ?? until) <= until) return operation;
   if (operation.kind === "get") return { ...operation, outcome: { kind: "unanswered" } };
   return { ...operation, outcome: { kind: "unknown" } };
 }
 
 /** Says why an access cannot come next. `blocked` is sorted by end. */
-function describeObstacle(access: Access, [first]: readonly Access[], { held, unplaced }: DeadEnd): string {
+function describeObstacle(
+  access: RegisterAccess,
+  [first]: readonly RegisterAccess[],
+  { held, unplaced }: DeadEnd,
+): string {
   const { operation, start, needs } = access;
   const what = describeOperation(operation);
   if (first !== undefined && first.end < start) {

@@ -20,7 +20,7 @@
  * Only a violation among many concurrent writes of repeated values can take long. StepBudget limits that.
  */
 import { PendingAccesses, type StepBudget } from "./pending-accesses.ts";
-import type { Access, Register, RegisterValue } from "./register-access.ts";
+import type { RegisterAccess, Register, RegisterValue } from "./register-access.ts";
 
 export type SearchResult =
   | { readonly kind: "ordered" }
@@ -30,15 +30,15 @@ export type SearchResult =
 /** The longest order that the search found, and what is left. */
 export interface DeadEnd {
   /** The accesses that were ordered, in that order. */
-  readonly placed: readonly Access[];
+  readonly placed: readonly RegisterAccess[];
   /** The register's value after `placed`; null if no remaining access needs it. */
   readonly held: RegisterValue | null;
   /** The accesses that could not be placed, required and optional ones, by start. */
-  readonly unplaced: readonly Access[];
+  readonly unplaced: readonly RegisterAccess[];
 }
 
 /** The next step: place an access, or leave the value that the register holds. */
-type Move = Access | "leave";
+type Move = RegisterAccess | "leave";
 
 /** A state to which the search can return, to try another move. */
 interface Choice {
@@ -50,7 +50,7 @@ interface Choice {
 
 /** The best dead end so far. */
 interface DeadEndNote {
-  readonly placed: readonly Access[];
+  readonly placed: readonly RegisterAccess[];
   readonly held: RegisterValue | null;
   /** The number of required accesses that were left. */
   readonly requiredCount: number;
@@ -64,7 +64,7 @@ export function searchLinearization(register: Register, budget: StepBudget): Sea
 }
 
 /** Returns the accesses that end before any access that sets their value starts. No order can contain them. */
-function unsatisfiable({ accesses, initial }: Register): readonly Access[] {
+function unsatisfiable({ accesses, initial }: Register): readonly RegisterAccess[] {
   const firstSetAt = new Map<RegisterValue, number>([[initial, -Infinity]]);
   for (const { sets, start } of accesses) {
     if (sets !== null && !firstSetAt.has(sets)) firstSetAt.set(sets, start);
@@ -80,8 +80,8 @@ class LinearizationSearch {
   readonly #visited: VisitedStates;
   readonly #choices: Choice[] = [];
   /** The register's current value; null if no remaining access needs it, so that a write comes next. */
-  #held: RegisterValue | null = null;
-  readonly #accesses: readonly Access[];
+  #currentValue: RegisterValue | null = null;
+  readonly #accesses: readonly RegisterAccess[];
   #deadEnd: DeadEndNote = { placed: [], held: null, requiredCount: Infinity };
 
   constructor({ accesses, initial }: Register, budget: StepBudget) {
@@ -89,7 +89,7 @@ class LinearizationSearch {
     this.#pending = new PendingAccesses(accesses, budget);
     this.#budget = budget;
     this.#visited = new VisitedStates(budget);
-    this.#hold(initial);
+    this.#setValue(initial);
   }
 
   run(): SearchResult {
@@ -102,10 +102,10 @@ class LinearizationSearch {
 
   /** Makes the next move. Returns false if there is none, or if this state was visited before. */
   #advance(): boolean {
-    const held = this.#held;
+    const held = this.#currentValue;
     if (held !== null) return this.#choose(this.#movesFrom(held));
     const writes = this.#nextWrites();
-    return writes.some((write) => this.#complete(write)) || this.#choose(writes);
+    return writes.some((write) => this.#placeWithDependents(write)) || this.#choose(writes);
   }
 
   #choose(moves: readonly Move[]): boolean {
@@ -115,10 +115,15 @@ class LinearizationSearch {
       return false;
     }
     if (moves.length > 1) {
-      if (!this.#visited.add(this.#pending, this.#held)) return false;
-      this.#choices.push({ placedCount: this.#pending.placedCount, held: this.#held, moves, tried: 1 });
+      if (!this.#visited.add(this.#pending, this.#currentValue)) return false;
+      this.#choices.push({
+        placedCount: this.#pending.placedCount,
+        held: this.#currentValue,
+        moves,
+        tried: 1,
+      });
     }
-    this.#make(first);
+    this.#applyMove(first);
     return true;
   }
 
@@ -130,37 +135,37 @@ class LinearizationSearch {
       choice.tried += 1;
       if (choice.tried >= choice.moves.length) this.#choices.pop();
       if (move !== undefined) {
-        this.#make(move);
+        this.#applyMove(move);
         return true;
       }
     }
     return false;
   }
 
-  #make(move: Move): void {
+  #applyMove(move: Move): void {
     if (move === "leave") {
-      this.#leave();
+      this.#releaseValue();
     } else {
       this.#pending.place(move);
-      this.#hold(move.sets);
+      this.#setValue(move.sets);
     }
   }
 
   /** Sets the value of the register, and places all accesses that only read it. */
-  #hold(value: RegisterValue | null): void {
-    this.#held = value;
+  #setValue(value: RegisterValue | null): void {
+    this.#currentValue = value;
     this.#pending.sweep(({ needs, sets }) => sets === null && needs === value);
   }
 
   /** Gives up the current value, and places the unread writes that the next write will overwrite. */
-  #leave(): void {
-    this.#held = null;
+  #releaseValue(): void {
+    this.#currentValue = null;
     this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.needs === 0);
   }
 
   #returnTo(placedCount: number, held: RegisterValue | null): void {
     this.#pending.undo(placedCount);
-    this.#held = held;
+    this.#currentValue = held;
   }
 
   /** Returns the swaps that need the held value, and "leave" if the value is no longer needed or can be set again in time. */
@@ -172,9 +177,9 @@ class LinearizationSearch {
   }
 
   /** Returns one swap from `held` to each other value. */
-  #nextSwaps(held: RegisterValue): readonly Access[] {
+  #nextSwaps(held: RegisterValue): readonly RegisterAccess[] {
     if (held.needs === 0) return [];
-    const swaps = new Map<RegisterValue, Access>();
+    const swaps = new Map<RegisterValue, RegisterAccess>();
     this.#pending.sweep((access) => {
       if (access.needs === held) keepFirstToEnd(swaps, access);
       return false;
@@ -183,8 +188,8 @@ class LinearizationSearch {
   }
 
   /** Returns one write of each needed value. The value that is needed first comes first. */
-  #nextWrites(): readonly Access[] {
-    const writes = new Map<RegisterValue, Access>();
+  #nextWrites(): readonly RegisterAccess[] {
+    const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
     this.#pending.sweep((access) => {
       const { needs, sets, end } = access;
@@ -200,25 +205,25 @@ class LinearizationSearch {
   }
 
   /** Places the write and everything that depends on it. Returns false, and changes nothing, if that is impossible now. */
-  #complete(write: Access): boolean {
+  #placeWithDependents(write: RegisterAccess): boolean {
     const start = this.#pending.placedCount;
-    this.#make(write);
-    while (this.#held !== null && this.#held.needs > 0) {
-      const [swap] = this.#held.needs === 1 ? this.#nextSwaps(this.#held) : [];
+    this.#applyMove(write);
+    while (this.#currentValue !== null && this.#currentValue.needs > 0) {
+      const [swap] = this.#currentValue.needs === 1 ? this.#nextSwaps(this.#currentValue) : [];
       if (swap === undefined || !swap.required) {
         this.#returnTo(start, null);
         return false;
       }
-      this.#make(swap);
+      this.#applyMove(swap);
     }
-    this.#leave();
+    this.#releaseValue();
     return true;
   }
 
   #noteDeadEnd(): void {
     const { requiredCount, placed } = this.#pending;
     if (requiredCount < this.#deadEnd.requiredCount) {
-      this.#deadEnd = { placed, held: this.#held, requiredCount };
+      this.#deadEnd = { placed, held: this.#currentValue, requiredCount };
     }
   }
 
@@ -231,7 +236,7 @@ class LinearizationSearch {
 }
 
 /** Of several accesses that set the same value, keeps the one that ends first. */
-function keepFirstToEnd(kept: Map<RegisterValue, Access>, access: Access): void {
+function keepFirstToEnd(kept: Map<RegisterValue, RegisterAccess>, access: RegisterAccess): void {
   if (access.sets === null) return;
   const first = kept.get(access.sets);
   if (first === undefined || access.end < first.end) kept.set(access.sets, access);

@@ -9,7 +9,7 @@
  * Optional accesses have no end. At equal times starts come before ends, so these accesses are concurrent.
  */
 import { assert } from "../../base/assert.ts";
-import type { Access, RegisterValue } from "./register-access.ts";
+import type { RegisterAccess, RegisterValue } from "./register-access.ts";
 
 /** Limits the time and memory of a search. */
 export class StepBudget {
@@ -60,20 +60,20 @@ class Link {
 }
 
 class PendingAccess {
-  readonly access: Access;
+  readonly access: RegisterAccess;
   /** The index of this access in the bit set `placedRequired` or `placedOptional`. */
   readonly bit: number;
   readonly start = new Link(this, null);
   readonly end = new Link(null, this);
 
-  constructor(access: Access, bit: number) {
+  constructor(access: RegisterAccess, bit: number) {
     this.access = access;
     this.bit = bit;
   }
 }
 
 export class PendingAccesses {
-  readonly #edge = new Link(null, null);
+  readonly #sentinel = new Link(null, null);
   readonly #placed: PendingAccess[] = [];
   readonly #budget: StepBudget;
   #requiredCount = 0;
@@ -83,14 +83,14 @@ export class PendingAccesses {
   readonly placedOptional: Uint32Array;
 
   /** `accesses` are sorted by start. This updates the counts of their values from now on. */
-  constructor(accesses: readonly Access[], budget: StepBudget) {
+  constructor(accesses: readonly RegisterAccess[], budget: StepBudget) {
     this.#budget = budget;
     let optionalCount = 0;
     const pending = accesses.map((access) => {
       count(access, 1);
       return new PendingAccess(access, access.required ? this.#requiredCount++ : optionalCount++);
     });
-    for (const link of byTime(pending)) link.insertBefore(this.#edge);
+    for (const link of byTime(pending)) link.insertBefore(this.#sentinel);
     this.placedRequired = new Uint32Array(Math.ceil(this.#requiredCount / 32));
     this.placedOptional = new Uint32Array(Math.ceil(optionalCount / 32));
   }
@@ -105,14 +105,14 @@ export class PendingAccesses {
   }
 
   /** The accesses that are linearized so far, in order. */
-  get placed(): readonly Access[] {
+  get placed(): readonly RegisterAccess[] {
     return this.#placed.map(({ access }) => access);
   }
 
   /** Calls `take` with each access that may be next, by start, and places those for which it returns true. */
-  sweep(take: (access: Access) => boolean): void {
+  sweep(take: (access: RegisterAccess) => boolean): void {
     let steps = 1;
-    for (let link = this.#edge.next; link.starting !== null; link = link.next) {
+    for (let link = this.#sentinel.next; link.starting !== null; link = link.next) {
       steps += 1;
       if (take(link.starting.access)) this.#place(link.starting);
     }
@@ -124,7 +124,7 @@ export class PendingAccesses {
     if (value.requiredNeeds === 0) return true;
     if (value.setters === 0) return false;
     let steps = 1;
-    let link = this.#edge.next;
+    let link = this.#sentinel.next;
     while (link.starting?.access.sets !== value && link.ending?.access.needs !== value) {
       steps += 1;
       link = link.next;
@@ -134,7 +134,7 @@ export class PendingAccesses {
   }
 
   /** Places an access that may be next. */
-  place(access: Access): void {
+  place(access: RegisterAccess): void {
     const before = this.#placed.length;
     this.sweep((candidate) => candidate === access);
     assert(this.#placed.length === before + 1, "the access may be next");
@@ -170,7 +170,7 @@ export class PendingAccesses {
   }
 }
 
-function count({ needs, sets, required }: Access, change: 1 | -1): void {
+function count({ needs, sets, required }: RegisterAccess, change: 1 | -1): void {
   if (needs !== null) {
     needs.needs += change;
     if (required) needs.requiredNeeds += change;

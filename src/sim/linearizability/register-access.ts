@@ -12,7 +12,7 @@
  * Optional accesses that set a value which no access needs are left out. They cannot change the verdict.
  */
 import { assert } from "../../base/assert.ts";
-import { completedAt, describeOperation, type Operation, type Value } from "./history.ts";
+import { completedAt, describeOperation, type HistoryOperation, type Value } from "./history.ts";
 
 /** A value that some access needs or sets. The search updates the counts, which exclude placed accesses. */
 export interface RegisterValue {
@@ -26,8 +26,8 @@ export interface RegisterValue {
   setters: number;
 }
 
-export interface Access {
-  readonly operation: Operation;
+export interface RegisterAccess {
+  readonly operation: HistoryOperation;
   /** The value that the register must have just before; null: any value. */
   readonly needs: RegisterValue | null;
   /** The value of the register just after; null: unchanged. At least one of the two is set. */
@@ -42,20 +42,20 @@ export interface Access {
 
 export interface Register {
   /** The accesses, sorted by start time. */
-  readonly accesses: readonly Access[];
+  readonly accesses: readonly RegisterAccess[];
   /** The value at the start: the key is missing. */
   readonly initial: RegisterValue;
 }
 
 /** Returns the accesses of operations on one key. */
-export function registerOf(operations: readonly Operation[]): Register {
+export function registerOf(operations: readonly HistoryOperation[]): Register {
   const values = new ValueTable();
   const initial = values.of(null);
   const accesses = operations
     .map((operation) => accessOf(operation, values))
     .filter((access) => access !== null)
     .toSorted((a, b) => a.start - b.start);
-  return { accesses: withoutUseless(accesses), initial };
+  return { accesses: withoutUnreadOptional(accesses), initial };
 }
 
 class ValueTable {
@@ -76,7 +76,7 @@ class ValueTable {
 }
 
 /** Returns null if the operation says nothing about the register. */
-function accessOf(operation: Operation, values: ValueTable): Access | null {
+function accessOf(operation: HistoryOperation, values: ValueTable): RegisterAccess | null {
   const { invokedAt: start, outcome } = operation;
   const end = completedAt(operation) ?? Infinity;
   assert(Number.isFinite(start) && end >= start, `impossible times: ${describeOperation(operation)}`);
@@ -98,8 +98,8 @@ function accessOf(operation: Operation, values: ValueTable): Access | null {
 }
 
 /** Returns the accesses without optional ones whose value no other access needs. */
-function withoutUseless(accesses: readonly Access[]): readonly Access[] {
+function withoutUnreadOptional(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
   const needed = new Set(accesses.map(({ needs }) => needs));
   const left = accesses.filter(({ required, sets }) => required || (sets !== null && needed.has(sets)));
-  return left.length === accesses.length ? left : withoutUseless(left);
+  return left.length === accesses.length ? left : withoutUnreadOptional(left);
 }

@@ -4,9 +4,9 @@ import { unreachable } from "../../base/assert.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import type {
-  Comparison,
+  TxnComparison,
   DeleteOperation,
-  Operation,
+  KvOperation,
   PutOperation,
   RangeOperation,
 } from "../../engine/kv/txn/transaction.ts";
@@ -48,7 +48,7 @@ export interface ModelState {
   readonly leases: { has(lease: LeaseId): boolean };
 }
 
-export function evaluate(state: ModelState, operation: Operation): ModelOutcome {
+export function evaluate(state: ModelState, operation: KvOperation): ModelOutcome {
   const evaluation = new Evaluation(state);
   const response = evaluation.run(operation);
   const { refusal, changes, revision } = evaluation;
@@ -56,33 +56,33 @@ export function evaluate(state: ModelState, operation: Operation): ModelOutcome 
 }
 
 /** Returns whether etcd refuses a request because two operations of one branch may change the same key, except by deleting it twice. */
-export function changesKeyTwice(operation: Operation): boolean {
+export function changesKeyTwice(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   return [operation.success, operation.failure].some((branch) =>
-    branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && clash(a, b))),
+    branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && writesConflict(a, b))),
   );
 }
 
 /** Returns the puts, deletes and ranges of all branches. */
-export function leavesOf(operation: Operation): readonly Operation[] {
+export function leavesOf(operation: KvOperation): readonly KvOperation[] {
   if (operation.kind !== "transaction") return [operation];
   return [...operation.success, ...operation.failure].flatMap(leavesOf);
 }
 
 /** Returns whether a member may answer from a state that is out of date. */
-export function isSerializable(operation: Operation): boolean {
+export function isSerializable(operation: KvOperation): boolean {
   const direct =
     operation.kind === "transaction" ? [...operation.success, ...operation.failure] : [operation];
   return direct.every((each) => each.kind === "range" && each.serializable);
 }
 
-function clash(a: Operation, b: Operation): boolean {
+function writesConflict(a: KvOperation, b: KvOperation): boolean {
   return leavesOf(a).some(
     (put) => put.kind === "put" && leavesOf(b).some((other) => mayChange(other, put.key)),
   );
 }
 
-function mayChange(operation: Operation, key: string): boolean {
+function mayChange(operation: KvOperation, key: string): boolean {
   if (operation.kind === "put") return operation.key === key;
   return operation.kind === "delete" && contains(operation.range, key);
 }
@@ -111,7 +111,7 @@ class Evaluation {
     return this.#state.revision + Math.min(1, this.changes.length);
   }
 
-  run(operation: Operation): ModelResponse {
+  run(operation: KvOperation): ModelResponse {
     switch (operation.kind) {
       case "put":
         return this.#put(operation);
@@ -130,7 +130,7 @@ class Evaluation {
   }
 
   /** Evaluates a comparison against the state before the transaction, even if it belongs to a nested transaction. */
-  #holds({ range, field, relation, operand: given }: Comparison): boolean {
+  #holds({ range, field, relation, operand: given }: TxnComparison): boolean {
     const operand = typeof given === "object" ? byteStringOf(given) : given;
     const pairs = this.#state.history.rangeAt(range, this.#state.revision);
     if (pairs.length === 0 && field === "value") return false;
@@ -161,7 +161,7 @@ class Evaluation {
   }
 
   #delete({ range, wantsFormer }: DeleteOperation): ModelResponse {
-    const pairs = this.#present(range);
+    const pairs = this.#currentPairs(range);
     for (const { key } of pairs)
       this.changes.push({ ...MISSING, key, modRevision: this.#state.revision + 1 });
     return {
@@ -176,7 +176,7 @@ class Evaluation {
     const { range, revision, limit, countOnly, keysOnly, sortBy } = operation;
     if (revision > this.#state.revision) this.refusal ??= FUTURE_REVISION;
     if (revision > 0 && revision < this.#state.compactedRevision) this.refusal ??= COMPACTED;
-    const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#present(range);
+    const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#currentPairs(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);
     // etcd answers from its index, which has no leases, unless it needs the values for the order.
@@ -189,7 +189,7 @@ class Evaluation {
   }
 
   /** Returns the keys of a range with the changes so far. */
-  #present(range: KeyRange): readonly KeyValue[] {
+  #currentPairs(range: KeyRange): readonly KeyValue[] {
     const before = this.#state.history.rangeAt(range, this.#state.revision);
     const changed = this.changes.filter(({ key }) => contains(range, key));
     const latest = new Map([...before, ...changed].map((pair) => [pair.key, pair]));

@@ -1,18 +1,23 @@
 /** What the services History and Sizes answer, computed from the list of all changes. */
-import type { Change, ChangesQuery, PastVersion, Stamp } from "../../engine/kv/history/history-types.ts";
+import type {
+  HistoryChange,
+  ChangesQuery,
+  PastVersion,
+  Stamp,
+} from "../../engine/kv/history/history-types.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import type { Child, Size, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
+import type { PrefixChild, Size, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
 import { contains, type KeyHistory, type KeyValue } from "./key-history.ts";
-import type { ModelPoint, StoreModel } from "./store-model.ts";
+import type { ModelSnapshot, StoreModel } from "./store-model.ts";
 
-type Readable = Pick<ModelPoint, "revision" | "compactedRevision">;
+type ReadableRevisions = Pick<ModelSnapshot, "revision" | "compactedRevision">;
 
 /** Returns the changes that a history query must yield across all of its pages. */
 export function changesFor(
   history: KeyHistory,
   query: ChangesQuery,
-  { revision, compactedRevision }: Readable,
-): readonly Omit<Change, "stamp">[] {
+  { revision, compactedRevision }: ReadableRevisions,
+): readonly Omit<HistoryChange, "stamp">[] {
   const { range, firstRevision = 0, lastRevision, withValues, withPrevious = false } = query;
   const base =
     range.end === `${range.start}\0` && firstRevision <= 1
@@ -55,9 +60,9 @@ export function authorAt({ entries }: StoreModel, revision: Revision): Omit<Stam
 export function childrenFor(
   history: KeyHistory,
   query: SizesQuery,
-  { revision, compactedRevision }: Readable,
+  { revision, compactedRevision }: ReadableRevisions,
   isVisible: (key: string) => boolean,
-): readonly Omit<Child, "stem" | "isPrefix">[] {
+): readonly Omit<PrefixChild, "stem" | "isPrefix">[] {
   const { prefix, separator, containing, range } = query;
   const kept = history.changes
     .filter(
@@ -80,12 +85,12 @@ export function childrenFor(
       : { keys: 0, bytes: 0, historyBytes: bytes };
   };
   const score = ({ bytes, historyBytes }: Size): number => (query.byName ? 0 : bytes + historyBytes);
-  return Array.from(groups, ([name, changes]) => ({ name, size: sumOf(changes.map(sizeOf)) })).toSorted(
+  return Array.from(groups, ([name, changes]) => ({ name, size: sumSizes(changes.map(sizeOf)) })).toSorted(
     (a, b) => score(b.size) - score(a.size) || (a.name < b.name ? -1 : 1),
   );
 }
 
-export function sumOf(sizes: readonly Size[]): Size {
+export function sumSizes(sizes: readonly Size[]): Size {
   const sum = (field: keyof Size): number => sizes.reduce((total, size) => total + size[field], 0);
   return { keys: sum("keys"), bytes: sum("bytes"), historyBytes: sum("historyBytes") };
 }

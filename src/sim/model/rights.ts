@@ -1,18 +1,18 @@
 /** Which calls etcd refuses for a lack of rights. */
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
-import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import { contains, overlap, type KeyHistory } from "./key-history.ts";
-import type { ModelPoint } from "./store-model.ts";
-import type { Users } from "./users.ts";
+import type { ModelSnapshot } from "./store-model.ts";
+import type { ModelUsers } from "./users.ts";
 
 /** Short enough that tokens expire during a run. */
 export const TOKEN_LIFETIME_MS = 3000;
 
-export type Verdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
+export type AuthVerdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
 
 /** The credentials for which an auth token was issued. */
-export interface Login {
+export interface ModelLogin {
   readonly user: string;
   readonly password: string;
   readonly epoch: number;
@@ -28,11 +28,11 @@ export type Right =
   | { readonly kind: "user" | "role"; readonly name: string };
 
 export function verdictAt(
-  { users, revision }: ModelPoint,
+  { users, revision }: ModelSnapshot,
   history: KeyHistory,
-  login: Login | null,
+  login: ModelLogin | null,
   rights: readonly Right[],
-): Verdict {
+): AuthVerdict {
   if (!users.isEnabled) return "allowed";
   if (login === null) return "user name is empty";
   const { user, password, epoch } = login;
@@ -44,24 +44,28 @@ export function verdictAt(
       case "role":
         return users.users.get(user)?.has(right.name) === true;
       case "readPart":
-        return permitted(users, user, "read").some((range) => overlap(range, right.range));
+        return permittedRanges(users, user, "read").some((range) => overlap(range, right.range));
       case "lease":
         return history
           .rangeAt({ start: "", end: null }, revision)
           .filter(({ lease }) => lease !== 0n && lease === (right.lease ?? lease))
-          .every(({ key }) => has(toKey(right.access, key)));
+          .every(({ key }) => has(keyRight(right.access, key)));
       default:
-        return covers(permitted(users, user, right.kind), right.range);
+        return covers(permittedRanges(users, user, right.kind), right.range);
     }
   };
   return isRoot(users, user) || rights.every(has) ? "allowed" : "permission denied";
 }
 
-export function isRoot({ users }: Users, user: string): boolean {
+export function isRoot({ users }: ModelUsers, user: string): boolean {
   return users.get(user)?.has("root") === true;
 }
 
-export function permitted({ users, roles }: Users, user: string, wanted: Access): readonly KeyRange[] {
+export function permittedRanges(
+  { users, roles }: ModelUsers,
+  user: string,
+  wanted: Access,
+): readonly KeyRange[] {
   return [...(users.get(user) ?? [])]
     .flatMap((role) => Array.from(roles.get(role)?.values() ?? []))
     .filter(({ access }) => access === wanted || access === "readWrite")
@@ -74,12 +78,12 @@ export function covers(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
   return [wanted.start, ...ends].every((key) => ranges.some((range) => contains(range, key)));
 }
 
-export function toKey(kind: Access, key: string): Right {
+export function keyRight(kind: Access, key: string): Right {
   return { kind, range: { start: key, end: `${key}\0` } };
 }
 
 /** Returns the permissions that an operation needs. A transaction needs those of both branches. */
-export function rightsFor(operation: Operation): readonly Right[] {
+export function rightsFor(operation: KvOperation): readonly Right[] {
   if (operation.kind === "range") return [{ kind: "read", range: operation.range }];
   if (operation.kind === "transaction") {
     const compared = operation.compare.map(({ range }): Right => ({ kind: "read", range }));
@@ -88,6 +92,6 @@ export function rightsFor(operation: Operation): readonly Right[] {
   const kinds: readonly Access[] = operation.wantsFormer ? ["read", "write"] : ["write"];
   if (operation.kind === "delete") return kinds.map((kind) => ({ kind, range: operation.range }));
   const { key, lease } = operation;
-  const rights = kinds.map((kind) => toKey(kind, key));
+  const rights = kinds.map((kind) => keyRight(kind, key));
   return lease ? [...rights, { kind: "lease", access: "write", lease }] : rights;
 }

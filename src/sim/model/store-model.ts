@@ -5,7 +5,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Command, Write } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
-import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../engine/kv/txn/transaction.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   COMPACTED,
@@ -18,7 +18,7 @@ import {
   type ModelState,
 } from "./evaluation.ts";
 import { KeyHistory } from "./key-history.ts";
-import { changeUsers, type Users } from "./users.ts";
+import { changeUsers, type ModelUsers } from "./users.ts";
 import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
 
 /** The value of etcd's AlarmType. */
@@ -32,15 +32,15 @@ export interface ModelLease {
 }
 
 /** The model's revisions, users and limits after a log entry. */
-export interface ModelPoint {
+export interface ModelSnapshot {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
-  readonly users: Users;
+  readonly users: ModelUsers;
   readonly limits: readonly Limit[];
 }
 
-const ORIGIN: ModelPoint = {
+const ORIGIN: ModelSnapshot = {
   index: 0,
   revision: 1,
   compactedRevision: 0,
@@ -48,7 +48,7 @@ const ORIGIN: ModelPoint = {
   limits: [],
 };
 
-export interface ModelEntry extends ModelPoint {
+export interface ModelEntry extends ModelSnapshot {
   readonly command: Command;
   readonly outcome: ModelOutcome;
 }
@@ -59,7 +59,7 @@ export class StoreModel implements ModelState {
   /** The members that have the alarm NOSPACE. */
   readonly alarms = new Set<string>();
   /** Every state that the users and roles have had, oldest first. */
-  readonly userStates: Users[] = [ORIGIN.users];
+  readonly userStates: ModelUsers[] = [ORIGIN.users];
   /** The commands applied so far, without deduplicated retries. */
   readonly entries: ModelEntry[] = [];
   readonly #timesPut = new Map<ByteString, number>();
@@ -83,12 +83,12 @@ export class StoreModel implements ModelState {
     return this.#clusterVersion;
   }
 
-  get present(): ModelPoint {
+  get present(): ModelSnapshot {
     return this.entries.at(-1) ?? ORIGIN;
   }
 
   /** Returns the model's state after the entry `index`, and after each later entry. */
-  pointsFrom(index: LogIndex): readonly [ModelPoint, ...ModelEntry[]] {
+  pointsFrom(index: LogIndex): readonly [ModelSnapshot, ...ModelEntry[]] {
     const at = this.entries.findLastIndex((entry) => entry.index <= index);
     return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];
   }
@@ -104,7 +104,7 @@ export class StoreModel implements ModelState {
       this.alarms.size > 0 && addsData(command) ? "mvcc: database space exceeded" : this.#run(index, command);
     if (typeof outcome !== "string") this.history.add(outcome.changes);
     const { revision, compactedRevision } = this;
-    const users = this.userStates.at(-1) as Users;
+    const users = this.userStates.at(-1) as ModelUsers;
     this.entries.push({ command, outcome, index, revision, compactedRevision, users, limits: this.#limits });
     if (typeof outcome === "string") return outcome;
     const operation = command.kind === "operation" ? command.operation : null;
@@ -119,7 +119,9 @@ export class StoreModel implements ModelState {
       case "put":
         return evaluate(this, plainPut(command));
       case "putMany":
-        return this.#all([...new Map(command.writes.map((write) => [write.key, plainPut(write)])).values()]);
+        return this.#runAsTransaction([
+          ...new Map(command.writes.map((write) => [write.key, plainPut(write)])).values(),
+        ]);
       case "operation":
         return evaluate(this, command.operation);
       case "grantLease":
@@ -144,7 +146,7 @@ export class StoreModel implements ModelState {
         this.#compactedRevision = command.revision;
         break;
       case "auth": {
-        const state = structuredClone(this.userStates.at(-1) as Users);
+        const state = structuredClone(this.userStates.at(-1) as ModelUsers);
         const refusal = changeUsers(state, command.change);
         if (refusal !== null) return refusal;
         this.userStates.push(state);
@@ -167,20 +169,20 @@ export class StoreModel implements ModelState {
   #revoke(lease: LeaseId): ModelOutcome {
     if (!this.leases.delete(lease)) return LEASE_NOT_FOUND;
     const keys = this.history.keysOf(lease, this.revision);
-    return this.#all(
+    return this.#runAsTransaction(
       keys.map((key) => ({ kind: "delete", range: { start: key, end: `${key}\0` }, wantsFormer: false })),
     );
   }
 
   /** Does operations in one revision. The response has only a header. */
-  #all(success: readonly Operation[]): ModelOutcome {
+  #runAsTransaction(success: readonly KvOperation[]): ModelOutcome {
     const outcome = evaluate(this, { kind: "transaction", compare: [], success, failure: [] });
     if (typeof outcome === "string") return outcome;
     return { response: { ...EMPTY_RESPONSE, revision: outcome.response.revision }, changes: outcome.changes };
   }
 }
 
-export function plainPut({ key, value }: Write): Operation {
+export function plainPut({ key, value }: Write): KvOperation {
   return { kind: "put", key, value, lease: 0n, wantsFormer: false };
 }
 

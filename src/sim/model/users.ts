@@ -3,7 +3,7 @@ import { unreachable } from "../../base/assert.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 
-export interface Users {
+export interface ModelUsers {
   isEnabled: boolean;
   /** How often authentication was enabled. Each time invalidates all tokens. */
   epoch: number;
@@ -20,7 +20,7 @@ export const ROLE_NOT_FOUND = "role name not found";
 const ROOT_NEEDED = "invalid auth management";
 
 /** Makes a change. Returns the text of etcd's error, or null. */
-export function changeUsers(state: Users, change: AuthChange): string | null {
+export function changeUsers(state: ModelUsers, change: AuthChange): string | null {
   const { isEnabled, users, passwords, roles } = state;
   const held = "user" in change ? users.get(change.user) : users.get("root");
   const permissions = "role" in change ? roles.get(change.role) : undefined;

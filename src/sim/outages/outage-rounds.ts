@@ -6,13 +6,13 @@
 import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";
 import type { Clients } from "../lifecycle/clients.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { PHASE } from "../trace.ts";
-import { NETWORK_FAULT_ACTIONS, unplug, type Scene } from "./network-faults.ts";
+import { NETWORK_FAULT_ACTIONS, unplug, type NetworkFaultContext } from "./network-faults.ts";
 
 /** The deadline for serving again: enough for a connect timeout, a slow DNS lookup, and a few elections. */
-const SERVICE_MS = 10_000;
+const SERVICE_TIMEOUT_MS = 10_000;
 /** The time that members get before a round to connect to each other and save their peers' addresses. */
 const SETTLING_MS = 5000;
 
@@ -30,12 +30,12 @@ export async function runOutageRound(site: Site, clients: Clients, kinds: Faults
   const candidates = random.chance(0.5) ? order : random.shuffle(order);
   const minority = candidates.slice(0, random.pick([0, 1, order.length >> 1]));
   const [first = site.machines[0], ...others] = candidates.slice(minority.length);
-  const scene: Scene = { site, majority: [first, ...others], hasMoves: false };
+  const context: NetworkFaultContext = { site, majority: [first, ...others], hasMoves: false };
   const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
     const kind = random.pick(kinds);
     site.record(kind);
     faults.count(kind);
-    await NETWORK_FAULT_ACTIONS[kind](scene);
+    await NETWORK_FAULT_ACTIONS[kind](context);
   });
   const losses = minority.map((machine) => async (): Promise<void> => disable(site, machine));
   clients.areWriting = random.chance(0.7);
@@ -44,27 +44,27 @@ export async function runOutageRound(site: Site, clients: Clients, kinds: Faults
     await event();
     await site.sleep(random.pick([0, 300, 1500]));
   }
-  await checkService(scene, clients);
+  await checkService(context, clients);
   await heal(site, clients);
   faults.count("recovered");
 }
 
-async function leaderFirst(site: Site): Promise<readonly Machine[]> {
+async function leaderFirst(site: Site): Promise<readonly SimMachine[]> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   const leaders = site.machines.filter((_, at) => statuses[at]?.role === "leader");
   return [...new Set([...leaders, ...site.machines])];
 }
 
 /** Silently drops a follower's connections. Its very next put must succeed, sooner than a peer message would time out. */
-async function checkForgottenConnections(site: Site, clients: Clients, follower: Machine): Promise<void> {
+async function checkForgottenConnections(site: Site, clients: Clients, follower: SimMachine): Promise<void> {
   site.record(`a firewall forgets the connections of ${follower.host}`);
-  site.network.forget(follower.host);
+  site.network.blackholeConnections(follower.host);
   check("A majority serves", await clients.put(follower), () => {
     return `a put at ${follower.host} fails after a firewall has forgotten its connections`;
   });
 }
 
-function disable(site: Site, machine: Machine): void {
+function disable(site: Site, machine: SimMachine): void {
   const { random, faults } = site.environment;
   const kind = random.pick(["memberDown", "powerCut", "memberCutOff", "memberPaused"] as const);
   site.record(`${kind} at ${machine.host}`);
@@ -75,12 +75,14 @@ function disable(site: Site, machine: Machine): void {
   if (kind === "powerCut") unplug(site, machine);
 }
 
-async function checkService({ site, majority }: Scene, clients: Clients): Promise<void> {
-  const serving = await Promise.all(majority.map((each) => site.until(() => clients.put(each), SERVICE_MS)));
+async function checkService({ site, majority }: NetworkFaultContext, clients: Clients): Promise<void> {
+  const serving = await Promise.all(
+    majority.map((each) => site.until(() => clients.put(each), SERVICE_TIMEOUT_MS)),
+  );
   for (const { host, lastError } of [...majority, site.spare])
     check("A majority serves", lastError === "", () => `${host} has exited with intact files: ${lastError}`);
   check("A majority serves", !serving.includes(false), () => {
-    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${SERVICE_MS / 1000} s`;
+    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${SERVICE_TIMEOUT_MS / 1000} s`;
   });
 }
 
@@ -96,6 +98,6 @@ async function heal(site: Site, clients: Clients): Promise<void> {
   }
   for (const machine of site.machines) {
     const serves = async (): Promise<boolean> => (await clients.readAll(machine)) && clients.put(machine);
-    await site.require(`${machine.host} serves all writes`, serves);
+    await site.requireEventually(`${machine.host} serves all writes`, serves);
   }
 }

@@ -3,7 +3,7 @@ import type { Message } from "../scenario/cluster.ts";
 import { ELECTION_TIMEOUT_MAX_TICKS, type ScenarioCluster } from "../scenario/scenario-cluster.ts";
 import { messageText } from "../scenario/scenario-text.ts";
 import { commandText } from "../scenario/text-command.ts";
-import { DOWN, kindOf, Recorder, stateOf, topicOf } from "./recorder.ts";
+import { DOWN_STATE, messageKindOf, PlaybackRecorder, stateOf, topicOf } from "./recorder.ts";
 import type { RecordedMessage } from "./recording.ts";
 
 /** How long a message travels, unless a scenario holds it back. */
@@ -13,7 +13,7 @@ export const LATENCY_MS = 20;
 const PACE = 2 * LATENCY_MS;
 
 /** Records the cluster of a scenario, or the live one. */
-export class ClusterRecorder extends Recorder {
+export class ClusterRecorder extends PlaybackRecorder {
   protected readonly cluster: ScenarioCluster;
   readonly #recorded = new WeakMap<Message, RecordedMessage>();
 
@@ -36,7 +36,7 @@ export class ClusterRecorder extends Recorder {
       const { hardState, base, lastIndex } = disk;
       const { currentTerm: term, votedFor } = hardState;
       const saved = { term, votedFor, baseIndex: base.index, lastIndex, durableIndex: lastIndex };
-      this.addServer({ ...stateOf(status), ...saved, ...DOWN }, (index) =>
+      this.addServer({ ...stateOf(status), ...saved, ...DOWN_STATE }, (index) =>
         defined(disk.entryAt(index), "a saved entry"),
       );
     }
@@ -54,7 +54,7 @@ export class ClusterRecorder extends Recorder {
       from,
       to,
       topic: topicOf(call.request),
-      kind: kindOf(reply ?? call.request),
+      kind: messageKindOf(reply ?? call.request),
       text: messageText(message),
       sentAt: end,
       endsAt: end + LATENCY_MS,

@@ -7,14 +7,14 @@ import {
 } from "../scenario/scenario-cluster.ts";
 import { commandText } from "../scenario/text-command.ts";
 import { ClusterRecorder, LATENCY_MS } from "./cluster-recorder.ts";
-import type { Recording, ServerState } from "./recording.ts";
+import type { Recording, RecordedServerState } from "./recording.ts";
 
 const SIZE = 5;
 /** This tick length gives the election timeouts of the Raft paper, 150 to 300 ms. */
 const TICK_MS = 15;
 const HEARTBEAT_TICKS = 5;
 /** How far the user can rewind: five minutes at normal speed. */
-const KEPT_MS = 12_000;
+const REWIND_WINDOW_MS = 12_000;
 
 /** Five consensus cores that run in virtual time and obey the user. The safety checks of the scenarios run on them. */
 export class LiveCluster {
@@ -125,7 +125,8 @@ export class LiveCluster {
       this.#cluster.tick(id);
     }
     this.#record();
-    if (now - this.recording.start > 1.1 * KEPT_MS) this.#recorder.discardBefore(now - KEPT_MS);
+    if (now - this.recording.start > 1.1 * REWIND_WINDOW_MS)
+      this.#recorder.discardBefore(now - REWIND_WINDOW_MS);
   }
 
   /** Delivers the messages that are due, and loses those that have reached a cut. Returns whether there were any. */
@@ -159,8 +160,8 @@ export class LiveCluster {
 }
 
 function describeChange(
-  before: ServerState,
-  { id, role, term, votedFor, commitIndex }: ServerState,
+  before: RecordedServerState,
+  { id, role, term, votedFor, commitIndex }: RecordedServerState,
 ): string | null {
   if (role !== before.role) {
     if (role === "preCandidate") return "times out and asks whether it could win an election (pre-vote)";

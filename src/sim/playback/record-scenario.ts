@@ -52,21 +52,21 @@ export function recordScenario(scenario: Scenario): ScenarioRecording {
 
 class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
   beforeCommand(): void {
-    this.#pass(COMMAND_MS);
+    this.#advanceTime(COMMAND_MS);
   }
 
   beforeTick(): void {
-    this.#pass(TICK_MS);
+    this.#advanceTime(TICK_MS);
   }
 
   beforeMessageEnds(message: Message, isLost: boolean): void {
-    this.#pass(Math.max(0, this.recorded(message).sentAt + LATENCY_MS - this.recording.end));
+    this.#advanceTime(Math.max(0, this.recorded(message).sentAt + LATENCY_MS - this.recording.end));
     this.endMessage(message, isLost);
   }
 
   /** Ends a step, and returns its time. */
   endLine(): number {
-    this.#pass(AFTER_LINE_MS);
+    this.#advanceTime(AFTER_LINE_MS);
     this.addStop();
     // Keep undelivered messages in flight on screen, because the scenario may never deliver them.
     for (const message of this.cluster.messages)
@@ -74,7 +74,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
     return this.recording.end;
   }
 
-  #pass(ms: number): void {
+  #advanceTime(ms: number): void {
     this.addChanges();
     this.recording.end += ms;
   }

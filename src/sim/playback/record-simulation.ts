@@ -6,7 +6,7 @@ import { simulate } from "../simulation.ts";
 import { describeWhat } from "../trace-text.ts";
 import { PHASE, type TraceEvent } from "../trace.ts";
 import type { SimCluster } from "../world/cluster.ts";
-import { kindOf, Recorder, stateOf, topicOf } from "./recorder.ts";
+import { messageKindOf, PlaybackRecorder, stateOf, topicOf } from "./recorder.ts";
 import type { SimulationRecording } from "./recording.ts";
 
 const PACE = 20;
@@ -19,7 +19,7 @@ const ROUTINE_EVENTS: ReadonlySet<string> = new Set(["snapshotTaken", "compacted
 
 /** Runs a seed and records it. */
 export function recordSimulation(seed: number, settings: SimulationSettings): SimulationRecording {
-  const recorder = new Recorder(PACE, ({ command }) =>
+  const recorder = new PlaybackRecorder(PACE, ({ command }) =>
     describeCommand(decodeCommand(command)).slice(0, MAX_ENTRY_CHARACTERS),
   );
   const { violation } = simulate({
@@ -35,7 +35,7 @@ export function recordSimulation(seed: number, settings: SimulationSettings): Si
   };
 }
 
-function addCluster(recorder: Recorder, { timeline, servers, network, checks }: SimCluster): void {
+function addCluster(recorder: PlaybackRecorder, { timeline, servers, network, checks }: SimCluster): void {
   recorder.recording.end = timeline.nowUs / 1000;
   for (const { id, node, isPaused } of servers) {
     if (node === null) {
@@ -48,7 +48,7 @@ function addCluster(recorder: Recorder, { timeline, servers, network, checks }: 
   recorder.addCuts((from, to) => network.connects(from, to));
 }
 
-function addTraceEvent(recorder: Recorder, event: TraceEvent): void {
+function addTraceEvent(recorder: PlaybackRecorder, event: TraceEvent): void {
   const { atUs, subject, what, message, latencyUs } = event;
   const text = describeWhat(event);
   recorder.recording.end = atUs / 1000;
@@ -68,7 +68,7 @@ function addTraceEvent(recorder: Recorder, event: TraceEvent): void {
     from,
     to,
     topic: topicOf(message),
-    kind: kindOf(message),
+    kind: messageKindOf(message),
     text,
     sentAt: sentUs / 1000,
     endsAt: (sentUs + flightUs) / 1000,

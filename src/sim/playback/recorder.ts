@@ -6,18 +6,18 @@ import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { configurationText } from "../scenario/scenario-text.ts";
 import {
   countUntil,
-  type Link,
+  type RecordedLink,
   type RecordedMessage,
   type Recording,
-  type ServerState,
+  type RecordedServerState,
   type Timed,
 } from "./recording.ts";
 
-type StateWithoutLog = Omit<ServerState, "lastEntry">;
+type StateWithoutLog = Omit<RecordedServerState, "lastEntry">;
 type CommandText = (payload: Payload & { readonly kind: "command" }) => string;
 
 /** Writes a recording. Everything is recorded at the time `recording.end`, and only if it has changed. */
-export class Recorder {
+export class PlaybackRecorder {
   readonly recording: Recording;
   readonly #commandText: CommandText;
 
@@ -43,16 +43,16 @@ export class Recorder {
   /** Records that a server is down. It keeps the log that it had last. */
   addDown(id: MemberId): void {
     const last = this.lastState(id);
-    if (last !== null) this.#addState({ ...last, ...DOWN });
+    if (last !== null) this.#addState({ ...last, ...DOWN_STATE });
   }
 
-  lastState(id: MemberId): ServerState | null {
+  lastState(id: MemberId): RecordedServerState | null {
     return this.recording.servers[id]?.at(-1)?.value ?? null;
   }
 
   addCuts(connects: (from: MemberId, to: MemberId) => boolean): void {
     const { servers, cuts } = this.recording;
-    const links: Link[] = [];
+    const links: RecordedLink[] = [];
     for (const from of servers.keys()) {
       for (const to of servers.keys()) if (from !== to && !connects(from, to)) links.push([from, to]);
     }
@@ -80,7 +80,7 @@ export class Recorder {
     recording.stops = recording.stops.filter((at) => at > start);
   }
 
-  #addState(state: ServerState): void {
+  #addState(state: RecordedServerState): void {
     const { servers } = this.recording;
     while (servers.length <= state.id) servers.push([]);
     this.#addChange(servers[state.id] ?? [], state);
@@ -118,7 +118,13 @@ export class Recorder {
 }
 
 /** The volatile part of a server's state, as it is shown while the server is down. */
-export const DOWN = { role: "down", leaderId: null, commitIndex: 0, timer: null, remark: null } as const;
+export const DOWN_STATE = {
+  role: "down",
+  leaderId: null,
+  commitIndex: 0,
+  timer: null,
+  remark: null,
+} as const;
 
 export function stateOf(status: RaftStatus): StateWithoutLog {
   const { id, role, votedFor, leaderId, durableIndex, commitIndex } = status;
@@ -156,7 +162,7 @@ export function topicOf(message: AnyMessage): RecordedMessage["topic"] {
   return message.kind === "appendEntriesReply" ? "heartbeat" : "other";
 }
 
-export function kindOf(message: AnyMessage): RecordedMessage["kind"] {
+export function messageKindOf(message: AnyMessage): RecordedMessage["kind"] {
   if ("voteGranted" in message) return message.voteGranted ? "accepted" : "refused";
   if ("success" in message) return message.success ? "accepted" : "refused";
   return message.kind.endsWith("Reply") ? "accepted" : "request";

@@ -12,8 +12,8 @@ export interface Recording {
   start: number;
   end: number;
   /** The changes of each server, by id. */
-  readonly servers: Timed<ServerState>[][];
-  readonly cuts: Timed<readonly Link[]>[];
+  readonly servers: Timed<RecordedServerState>[][];
+  readonly cuts: Timed<readonly RecordedLink[]>[];
   readonly entries: RecordedEntry[];
   messages: RecordedMessage[];
   readonly events: Timed<RecordedEvent>[];
@@ -27,9 +27,9 @@ export interface Timed<T> {
   readonly value: T;
 }
 
-export type Link = readonly [from: MemberId, to: MemberId];
+export type RecordedLink = readonly [from: MemberId, to: MemberId];
 
-export interface ServerState {
+export interface RecordedServerState {
   readonly id: MemberId;
   readonly role: Role["kind"] | "down";
   readonly term: Term;
@@ -88,14 +88,14 @@ export interface SimulationRecording {
 export const SIMULATION_PATH = "/simulation.json";
 
 /** The cluster at one time. */
-export interface Moment {
+export interface PlaybackFrame {
   readonly at: number;
-  readonly servers: readonly ServerState[];
-  readonly cuts: readonly Link[];
+  readonly servers: readonly RecordedServerState[];
+  readonly cuts: readonly RecordedLink[];
   readonly messages: readonly RecordedMessage[];
 }
 
-export function momentAt({ servers, cuts, messages }: Recording, at: number): Moment {
+export function frameAt({ servers, cuts, messages }: Recording, at: number): PlaybackFrame {
   return {
     at,
     servers: servers.flatMap((states) => states[countUntil(states, at) - 1]?.value ?? []),
@@ -109,17 +109,21 @@ export function countUntil(list: readonly Timed<unknown>[], at: number): number 
   return firstWhere(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
 }
 
-export function isCut({ cuts }: Moment, from: MemberId, to: MemberId): boolean {
+export function isCut({ cuts }: PlaybackFrame, from: MemberId, to: MemberId): boolean {
   return cuts.some((link) => link[0] === from && link[1] === to);
 }
 
 /** Returns the leader with the highest term, or null. */
-export function leaderOf({ servers }: Moment): ServerState | null {
+export function leaderInFrame({ servers }: PlaybackFrame): RecordedServerState | null {
   return servers.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term)[0] ?? null;
 }
 
 /** Returns the entries of a server's log from index `from` on. */
-export function logOf({ entries }: Recording, server: ServerState, from = 1): readonly RecordedEntry[] {
+export function logOf(
+  { entries }: Recording,
+  server: RecordedServerState,
+  from = 1,
+): readonly RecordedEntry[] {
   const log: RecordedEntry[] = [];
   let entry = entries[server.lastEntry ?? -1];
   while (entry !== undefined && entry.index >= from && entry.index > server.baseIndex) {

@@ -1,17 +1,17 @@
 import { majority } from "../../engine/raft/quorum.ts";
-import { isCut, leaderOf, type Moment, type ServerState } from "./recording.ts";
+import { isCut, leaderInFrame, type PlaybackFrame, type RecordedServerState } from "./recording.ts";
 
 /** Returns the state of the cluster in a sentence or two. It changes seldom, so a screen reader can read it out. */
-export function summaryOf(moment: Moment): string {
+export function describeClusterState(moment: PlaybackFrame): string {
   const running = moment.servers.filter(({ role }) => role !== "down");
   if (running.length === 0) return "No server is running.";
-  const reachesMajority = ({ id, voters }: ServerState): boolean => {
+  const reachesMajority = ({ id, voters }: RecordedServerState): boolean => {
     const reached = running.filter(
       (peer) => voters.includes(peer.id) && !isCut(moment, id, peer.id) && !isCut(moment, peer.id, id),
     );
     return voters.length > 0 && reached.length >= majority(voters.length);
   };
-  const leader = leaderOf(moment);
+  const leader = leaderInFrame(moment);
   if (leader !== null) {
     const leads = `S${leader.id} leads term ${leader.term}`;
     const deposed = running.find((server) => server.role === "leader" && server !== leader);

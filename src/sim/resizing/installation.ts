@@ -2,8 +2,8 @@
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { check } from "../checks/violation.ts";
 import type { ResizingFault } from "../faults/fault-kinds.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
 import { ServiceClients } from "./service-clients.ts";
@@ -19,11 +19,11 @@ export class Installation {
   readonly set: StatefulSet;
   readonly clients: ServiceClients;
   /** The volume that each pod has lost last. */
-  readonly lostVolumes: Map<Machine, Volume> = new Map();
+  readonly lostVolumes: Map<SimMachine, Volume> = new Map();
   /** The leader's status when the cluster last reached its desired size. */
-  #settled: ServerStatus | null = null;
+  #settledLeaderStatus: ServerStatus | null = null;
 
-  constructor(site: Site, outcomes: Outcomes, hasPlatform: boolean = true) {
+  constructor(site: Site, outcomes: OutcomeCounts, hasPlatform: boolean = true) {
     this.site = site;
     this.set = new StatefulSet(site, hasPlatform);
     this.clients = new ServiceClients(site, outcomes);
@@ -31,7 +31,7 @@ export class Installation {
   }
 
   /** Draws whether a fault of this run happens now, and counts it. */
-  happens(kind: ResizingFault, probability: number): boolean {
+  drawFault(kind: ResizingFault, probability: number): boolean {
     const { settings, random, faults } = this.site.environment;
     if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
     this.site.record(kind);
@@ -40,7 +40,7 @@ export class Installation {
   }
 
   /** Cuts the pod's power at a random upcoming file operation, or at the next update of the cluster record in Kubernetes. */
-  crashSoon(pod: Machine): void {
+  crashSoon(pod: SimMachine): void {
     const { random, timeline } = this.site.environment;
     const { platform } = this.set;
     const crash = (): void => {
@@ -56,19 +56,20 @@ export class Installation {
   }
 
   /** May inject a temporary fault into the API server, DNS or a pod. Resolves when it has ended. */
-  async disturb(): Promise<void> {
+  async injectTransientFault(): Promise<void> {
     const { site, set } = this;
     const { random } = site.environment;
     const { addresses } = site.network;
     if (random.chance(0.3)) return;
     const pod = set.anyPod();
     await site.sleep(random.skewed(0, 3000));
-    set.platform.isDown = this.happens("platformDown", 0.3);
-    if (this.happens("podCrashed", 0.3)) this.crashSoon(pod);
-    if (this.happens("lookupsFail", 0.3))
+    set.platform.isDown = this.drawFault("platformDown", 0.3);
+    if (this.drawFault("podCrashed", 0.3)) this.crashSoon(pod);
+    if (this.drawFault("lookupsFail", 0.3))
       for (const { host } of random.some(site.machines, 0.7))
         addresses.faults.set(host, random.pick(["silent", "slow", "unknown"]));
-    if (this.happens("nameMisleads", 0.3)) addresses.records.set(pod.host, [random.pick(site.machines).host]);
+    if (this.drawFault("nameMisleads", 0.3))
+      addresses.records.set(pod.host, [random.pick(site.machines).host]);
     await site.sleep(random.int(500, MAX_DISTURBANCE_MS));
     set.platform.isDown = false;
     addresses.faults.clear();
@@ -76,9 +77,9 @@ export class Installation {
   }
 
   /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */
-  async settle(): Promise<void> {
+  async awaitDesiredSize(): Promise<void> {
     const { site, set, clients } = this;
-    const before = this.#settled;
+    const before = this.#settledLeaderStatus;
     const voters = set.pods.length < 3 ? set.pods.slice(0, 1) : set.pods;
     check("Wanted size is reached", await site.until(() => this.#hasSize(voters), RESIZE_MS), () => {
       return [`the cluster does not get ${set.pods.length} members`, ...set.log.slice(-5)].join("\n");
@@ -87,18 +88,18 @@ export class Installation {
     set.platform.onSwap = () => {};
     for (const pod of voters) {
       const serves = async (): Promise<boolean> => (await clients.put(pod)) && clients.readAll(pod);
-      await site.require(`${pod.host} serves all writes`, serves);
+      await site.requireEventually(`${pod.host} serves all writes`, serves);
     }
-    if (before !== null && before.clusterId === this.#settled?.clusterId)
-      this.#checkKept(before, this.#settled);
-    set.forgetPast();
+    if (before !== null && before.clusterId === this.#settledLeaderStatus?.clusterId)
+      this.#checkMembersKept(before, this.#settledLeaderStatus);
+    set.resetObservations();
   }
 
-  async #hasSize(voters: readonly Machine[]): Promise<boolean> {
+  async #hasSize(voters: readonly SimMachine[]): Promise<boolean> {
     const statuses = await Promise.all(this.set.pods.map((pod) => this.site.statusOf(pod)));
     const leader = statuses.find((status) => status?.role === "leader");
     if (!leader || leader.members.length !== statuses.length) return false;
-    this.#settled = leader;
+    this.#settledLeaderStatus = leader;
     return statuses.every((status, ordinal) => {
       if (status?.clusterId !== leader.clusterId || status.abstains) return false;
       const member = leader.members.find(({ id }) => id === status.id);
@@ -111,7 +112,7 @@ export class Installation {
   }
 
   /** Checks that no voter was removed needlessly. Compares ids, because a member that is removed and rejoins gets a new one. */
-  #checkKept(before: ServerStatus, after: ServerStatus): void {
+  #checkMembersKept(before: ServerStatus, after: ServerStatus): void {
     for (const { host, address } of this.site.machines.slice(0, Math.max(3, this.set.leastSize))) {
       const voter = before.members.find((member) => member.voter && member.address === address);
       const isKept = voter === undefined || after.members.some(({ id }) => id === voter.id);

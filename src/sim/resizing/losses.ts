@@ -7,29 +7,33 @@ import { nullIfExpected } from "../../base/errors.ts";
 import { keepSendingRestore } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
 import { SYNC_MS, takeBackup } from "../lifecycle/disasters.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { Installation } from "./installation.ts";
 
-const ORDER = /recover=([^\s"']+)/;
-const SCALE = /--replicas=(\d+)/;
+const RECOVERY_ORDER_PATTERN = /recover=([^\s"']+)/;
+const REPLICAS_PATTERN = /--replicas=(\d+)/;
 /** The time until all in-flight calls have ended: longer than a client's timeout. */
-export const CALLS_END_MS = 2500;
+export const CALL_DRAIN_MS = 2500;
 const REPEAT_MS = 20_000;
 const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
 
 /** Waits for a pod to log a line that matches `pattern`, and resolves to the first capture group of the latest match. */
-export async function advised({ site, set }: Installation, pattern: RegExp): Promise<string> {
+export async function awaitLoggedAdvice({ site, set }: Installation, pattern: RegExp): Promise<string> {
   const find = (): string | undefined => set.log.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
-  await site.require(`a pod logs ${pattern.source}`, () => find() !== undefined);
+  await site.requireEventually(`a pod logs ${pattern.source}`, () => find() !== undefined);
   return defined(find(), "it was logged");
 }
 
 export async function shrinkTooFar(installation: Installation): Promise<void> {
   const { set } = installation;
   await set.scale(1);
-  const size = Number(await advised(installation, SCALE));
-  check("One cluster", !set.log.some((line) => ORDER.test(line)), () => "a pod advises a needless order");
+  const size = Number(await awaitLoggedAdvice(installation, REPLICAS_PATTERN));
+  check(
+    "One cluster",
+    !set.log.some((line) => RECOVERY_ORDER_PATTERN.test(line)),
+    () => "a pod advises a needless order",
+  );
   await set.scale(size);
 }
 
@@ -37,17 +41,17 @@ export async function shrinkTooFar(installation: Installation): Promise<void> {
  * Grows one member to three, then rolls pod 0 back to its single-member files while the others are cut off. The cluster
  * must recover without an operator.
  */
-export async function returnLoneCopy(installation: Installation): Promise<void> {
+export async function restoreSingleMemberCopy(installation: Installation): Promise<void> {
   const { site, set } = installation;
   const [first] = site.machines;
   await set.delete(first);
   const copy = first.drive.volume.copy();
   await set.scale(3);
-  await installation.settle();
+  await installation.awaitDesiredSize();
   const others = set.pods.slice(1);
   for (const { host } of others) site.cutOff.add(host);
   set.replaceVolume(first, copy);
-  await Promise.all([installation.disturb(), site.sleep(REPEAT_MS)]);
+  await Promise.all([installation.injectTransientFault(), site.sleep(REPEAT_MS)]);
   for (const { host } of others) site.cutOff.delete(host);
 }
 
@@ -58,9 +62,10 @@ export async function loseMajority(installation: Installation): Promise<void> {
   const survivors = pods.slice(0, random.int(1, pods.length >> 1));
   const lost = pods.slice(survivors.length);
   const kept = [...site.ledger.acknowledged];
-  for (const pod of survivors) await site.require(`${pod.host} has all writes`, () => clients.readAll(pod));
+  for (const pod of survivors)
+    await site.requireEventually(`${pod.host} has all writes`, () => clients.readAll(pod));
   await site.sleep(SYNC_MS);
-  if (installation.happens("orderOutdated", 0.3)) await orderTooLate(installation, lost);
+  if (installation.drawFault("orderOutdated", 0.3)) await issueStaleOrder(installation, lost);
   // Sometimes one lost pod never starts, as if its node were gone. The recovery order must then name that pod.
   const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
   for (const pod of stuck) pod.isMasked = true;
@@ -79,7 +84,7 @@ export async function loseAllVolumes(installation: Installation): Promise<void> 
   const [first] = site.machines;
   const kept = [...site.ledger.acknowledged];
   const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfExpected) : null;
-  if (installation.happens("orderOutdated", 0.3)) await orderTooLate(installation, set.pods);
+  if (installation.drawFault("orderOutdated", 0.3)) await issueStaleOrder(installation, set.pods);
   await loseVolumes(installation, set.pods, backup === null ? [] : kept);
   await recover(installation, [first], (order) => {
     if (backup === null) return asFreshStart(order);
@@ -103,25 +108,25 @@ function asFreshStart(order: string): string {
 }
 
 /** Issues a recovery order after the missing volumes have returned. The stale order must not apply to the next loss. */
-async function orderTooLate(installation: Installation, pods: readonly Machine[]): Promise<void> {
+async function issueStaleOrder(installation: Installation, pods: readonly SimMachine[]): Promise<void> {
   const { site, set } = installation;
   const volumes = new Map(pods.map((pod) => [pod, set.replaceVolume(pod, new Volume())]));
-  const order = asFreshStart(await advised(installation, ORDER));
+  const order = asFreshStart(await awaitLoggedAdvice(installation, RECOVERY_ORDER_PATTERN));
   for (const [pod, volume] of volumes) set.replaceVolume(pod, volume);
-  await installation.settle();
+  await installation.awaitDesiredSize();
   site.record(`orders ${order}, too late`);
   set.platform.order = order;
-  await advised(installation, /(is void)/);
+  await awaitLoggedAdvice(installation, /(is void)/);
 }
 
 async function loseVolumes(
   installation: Installation,
-  pods: readonly Machine[],
+  pods: readonly SimMachine[],
   kept: number[],
 ): Promise<void> {
   const { site, set, lostVolumes } = installation;
   for (const pod of pods) lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
-  await site.sleep(CALLS_END_MS);
+  await site.sleep(CALL_DRAIN_MS);
   site.ledger.acknowledged = kept;
   set.log = [];
 }
@@ -129,18 +134,19 @@ async function loseVolumes(
 /** Issues the recovery order that the pods last logged, until the cluster is replaced. `prepare` may edit the order first. */
 async function recover(
   installation: Installation,
-  founders: readonly Machine[],
+  bootstrapPods: readonly SimMachine[],
   prepare: (order: string) => string,
 ): Promise<void> {
   const { site, set, clients } = installation;
   const { platform } = set;
   const former = platform.record?.clusterId;
-  await site.require("an order has replaced the cluster", async () => {
-    platform.order = prepare(await advised(installation, ORDER));
+  await site.requireEventually("an order has replaced the cluster", async () => {
+    platform.order = prepare(await awaitLoggedAdvice(installation, RECOVERY_ORDER_PATTERN));
     site.record(`orders ${platform.order}`);
     clients.expectsNewCluster = true;
-    if (installation.happens("founderCrashed", 0.4)) for (const pod of founders) installation.crashSoon(pod);
-    await installation.disturb();
+    if (installation.drawFault("founderCrashed", 0.4))
+      for (const pod of bootstrapPods) installation.crashSoon(pod);
+    await installation.injectTransientFault();
     return site.until(() => platform.record?.clusterId !== former, REPEAT_MS);
   });
 }

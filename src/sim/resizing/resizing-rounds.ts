@@ -6,12 +6,12 @@
  * - the desired size is reached, and no member is removed needlessly (installation.ts)
  */
 import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import { PHASE } from "../trace.ts";
 import { Installation } from "./installation.ts";
-import { loseAllVolumes, loseMajority, returnLoneCopy, shrinkTooFar } from "./losses.ts";
+import { loseAllVolumes, loseMajority, restoreSingleMemberCopy, shrinkTooFar } from "./losses.ts";
 import { check } from "../checks/violation.ts";
 import { loseMajorityWithoutPlatform } from "./without-platform.ts";
 
@@ -41,7 +41,7 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   async rolledOut({ site, set }) {
     for (const pod of set.pods.toReversed()) {
       await set.delete(pod);
-      await site.require(`${pod.host} runs again`, () => pod.isServing);
+      await site.requireEventually(`${pod.host} runs again`, () => pod.isServing);
     }
   },
 
@@ -58,7 +58,7 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   async recordDeleted({ site, set: { platform } }) {
     // Keep the cluster record once a recovery was ordered: nothing else lists the replaced clusters and stale orders.
     if (platform.order === "") platform.record = null;
-    await site.require("the record exists again", () => platform.record !== null);
+    await site.requireEventually("the record exists again", () => platform.record !== null);
   },
 
   async volumeDeleted({ set, lostVolumes }) {
@@ -72,7 +72,7 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
     const found = lostVolumes.entries().find(([pod]) => set.pods.includes(pod));
     if (found === undefined) {
       await EVENTS.volumeDeleted(installation);
-      await installation.settle();
+      await installation.awaitDesiredSize();
       return EVENTS.volumeReturned(installation);
     }
     lostVolumes.delete(found[0]);
@@ -85,14 +85,14 @@ const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Pro
   allVolumesLost: loseAllVolumes,
 };
 
-const NEEDING_THREE: ReadonlySet<ResizingEvent> = new Set([
+const EVENTS_NEEDING_THREE_PODS: ReadonlySet<ResizingEvent> = new Set([
   "volumeDeleted",
   "volumeReturned",
   "shrunkTooFar",
   "majorityLost",
 ]);
 
-const WITHOUT_PLATFORM: readonly ResizingEvent[] = [
+const EVENTS_WITHOUT_PLATFORM: readonly ResizingEvent[] = [
   "rolledOut",
   "podSilent",
   "volumeDeleted",
@@ -101,36 +101,39 @@ const WITHOUT_PLATFORM: readonly ResizingEvent[] = [
 ];
 
 /** Creates a cluster with --auto-join and runs the rounds. Rejects with Violation if a check fails. */
-export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: number): Promise<void> {
+export async function runResizingRounds(site: Site, outcomes: OutcomeCounts, rounds: number): Promise<void> {
   const { random, settings, faults, record } = site.environment;
   const hasPlatform = settings.lifecycle?.includes("withoutPlatform") !== true || random.chance(0.6);
   if (!hasPlatform) faults.count("withoutPlatform");
   const installation = new Installation(site, outcomes, hasPlatform);
   const { set } = installation;
-  const kinds = (hasPlatform ? RESIZING_EVENTS : WITHOUT_PLATFORM).filter((kind) =>
+  const kinds = (hasPlatform ? RESIZING_EVENTS : EVENTS_WITHOUT_PLATFORM).filter((kind) =>
     settings.lifecycle?.includes(kind),
   );
-  if (installation.happens("answersLost", 0.5)) set.platform.loss = 0.2;
-  if (installation.happens("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
+  if (installation.drawFault("answersLost", 0.5)) set.platform.loss = 0.2;
+  if (installation.drawFault("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
   await set.scale(
     Math.min(site.machines.length, hasPlatform ? random.pick([1, 1, 2, 3, 3, 5]) : random.pick([3, 5])),
   );
-  await installation.disturb();
-  await installation.settle();
+  await installation.injectTransientFault();
+  await installation.awaitDesiredSize();
   for (let left = rounds; left > 0; left--) {
     const usual = hasPlatform ? "resized" : "majorityLost";
     const [kind = usual] = random.chance(0.3) && kinds.includes(usual) ? [] : random.shuffle(kinds);
-    if (NEEDING_THREE.has(kind) && set.pods.length < 3) {
-      await (kind === "volumeReturned" ? returnLoneCopy(installation) : set.scale(3));
-      await installation.settle();
+    if (EVENTS_NEEDING_THREE_PODS.has(kind) && set.pods.length < 3) {
+      await (kind === "volumeReturned" ? restoreSingleMemberCopy(installation) : set.scale(3));
+      await installation.awaitDesiredSize();
     }
     record({ subject: PHASE, what: kind });
     faults.count(kind);
     // Inject no extra fault here: without Kubernetes, wiped bootstrap members that cannot reach the rest start an empty
     // cluster.
     const isUndisturbed = !hasPlatform && kind === "majorityLost";
-    await Promise.all([isUndisturbed ? null : installation.disturb(), EVENTS[kind](installation)]);
-    await installation.settle();
+    await Promise.all([
+      isUndisturbed ? null : installation.injectTransientFault(),
+      EVENTS[kind](installation),
+    ]);
+    await installation.awaitDesiredSize();
     faults.count("recovered");
   }
 }

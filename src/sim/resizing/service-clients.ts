@@ -1,8 +1,8 @@
 /** Clients that call any pod, ready or not. They believe every answer, whichever cluster it comes from. */
 import { check } from "../checks/violation.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
-import { valueOf } from "../lifecycle/ledger.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
+import { valueOfWrite } from "../lifecycle/ledger.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import { clusterOf, type Site } from "../lifecycle/site.ts";
 import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
 
@@ -12,12 +12,12 @@ export class ServiceClients {
   /** Whether one new cluster id may acknowledge writes: at the bootstrap, or after a recovery order. */
   expectsNewCluster = true;
   readonly #site: Site;
-  readonly #outcomes: Outcomes;
+  readonly #outcomes: OutcomeCounts;
   /** The ids of the clusters that have acknowledged a write, the current one last. */
   readonly #clusters: bigint[] = [];
   #writes = 0;
 
-  constructor(site: Site, outcomes: Outcomes) {
+  constructor(site: Site, outcomes: OutcomeCounts) {
     this.#site = site;
     this.#outcomes = outcomes;
   }
@@ -33,9 +33,9 @@ export class ServiceClients {
   }
 
   /** Resolves to whether a new key was acknowledged. */
-  async put(pod: Machine): Promise<boolean> {
+  async put(pod: SimMachine): Promise<boolean> {
     const write = (this.#writes += 1);
-    const put = request("KV/Put", [1, `key${write}`], [2, valueOf(write)]);
+    const put = request("KV/Put", [1, `key${write}`], [2, valueOfWrite(write)]);
     const answer = await this.#site.call(pod, put, this.#site.authenticator.dialer);
     this.#outcomes[typeof answer === "string" ? "unknown" : "done"] += 1;
     if (typeof answer === "string") return false;
@@ -53,13 +53,13 @@ export class ServiceClients {
   }
 
   /** Resolves to whether the pod has answered a read, which must have every acknowledged write. */
-  async readAll(pod: Machine): Promise<boolean> {
+  async readAll(pod: SimMachine): Promise<boolean> {
     const expected = [...this.#site.ledger.acknowledged];
     const answer = await this.#site.call(pod, request("KV/Range", [1, "key"], [2, "kez"]));
     this.#outcomes[typeof answer === "string" ? "failed" : "done"] += 1;
     if (typeof answer === "string") return false;
     const found = new Set(answer.messages(2).map((pair) => keyValueOf(pair).value));
-    const missing = expected.filter((write) => !found.has(valueOf(write)));
+    const missing = expected.filter((write) => !found.has(valueOfWrite(write)));
     check("Linearizable reads", missing.length === 0, () => {
       return `a read at ${pod.host} lacks the acknowledged writes ${missing.join(", ")}`;
     });

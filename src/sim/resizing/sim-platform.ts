@@ -1,24 +1,24 @@
 /** A simulated Kubernetes API server. It can be down, lose responses, and apply an update after its caller has timed out. */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../base/clock.ts";
-import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
-import type { Environment } from "../environment.ts";
+import type { PlatformClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
+import type { SimEnvironment } from "../environment.ts";
 
 const TIMEOUT_MS = 1000;
 
 export class SimPlatform {
   wantedSize = 0;
   order = "";
-  record: ClusterRecord | null = null;
+  record: PlatformClusterRecord | null = null;
   isDown = false;
   /** The probability that a call takes effect, and its caller gets no answer. */
   loss = 0;
   /** Called when a compare-and-swap of the cluster record arrives. */
   onSwap: () => void = () => {};
-  readonly #environment: Environment;
+  readonly #environment: SimEnvironment;
   #versions = 0;
 
-  constructor(environment: Environment) {
+  constructor(environment: SimEnvironment) {
     this.#environment = environment;
   }
 
@@ -34,7 +34,7 @@ export class SimPlatform {
     };
   }
 
-  #swap(former: ClusterRecord | null, next: Omit<ClusterRecord, "version">): boolean {
+  #swap(former: PlatformClusterRecord | null, next: Omit<PlatformClusterRecord, "version">): boolean {
     this.onSwap();
     if (former?.version !== this.record?.version) return false;
     this.#versions += 1;

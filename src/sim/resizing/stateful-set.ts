@@ -2,20 +2,20 @@
 import { defined } from "../../base/assert.ts";
 import type { PeerList, PeerName } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Volume } from "../lifecycle/volume.ts";
-import { nameOf } from "../world/rpc/address-plan.ts";
+import { dnsNameOf } from "../world/rpc/address-plan.ts";
 import { PORT } from "../world/rpc/system.ts";
 import { SimPlatform } from "./sim-platform.ts";
 
 const GRACE_MS = 30_000;
-const FOUNDERS = 3;
+const BOOTSTRAP_MEMBERS = 3;
 /** More exits in a round count as a crash loop. A pod may exit for outdated files, its removal, and a replaced cluster. */
 const MAX_EXITS = 3;
 
 const PEERS: PeerList = {
-  founders: async () => Array.from({ length: FOUNDERS }, (_, ordinal) => peerAt(ordinal)),
+  initialMembers: async () => Array.from({ length: BOOTSTRAP_MEMBERS }, (_, ordinal) => peerAt(ordinal)),
   at: peerAt,
   ordinalOf(address) {
     const [, ordinal] = /^m(\d+)\./.exec(address) ?? [];
@@ -24,7 +24,7 @@ const PEERS: PeerList = {
 };
 
 function peerAt(ordinal: number): PeerName {
-  const address = `${nameOf(`m${ordinal}`)}:${PORT}`;
+  const address = `${dnsNameOf(`m${ordinal}`)}:${PORT}`;
   return { name: `m${ordinal}`, address, url: `http://${address}` };
 }
 
@@ -32,14 +32,14 @@ export class StatefulSet {
   readonly platform: SimPlatform;
   readonly hasPlatform: boolean;
   /** Each pod's --replace-cluster value in a run without Kubernetes. The default is `platform.order`. */
-  readonly orders: Map<Machine, string> = new Map();
-  /** What the pods have logged since `forgetPast`. */
+  readonly orders: Map<SimMachine, string> = new Map();
+  /** What the pods have logged since `resetObservations`. */
   log: string[] = [];
-  /** The smallest nonzero replica count since `forgetPast`. */
+  /** The smallest nonzero replica count since `resetObservations`. */
   leastSize = Infinity;
   readonly #site: Site;
-  readonly #terminating = new Set<Machine>();
-  readonly #exits = new Map<Machine, number>();
+  readonly #terminating = new Set<SimMachine>();
+  readonly #exits = new Map<SimMachine, number>();
 
   /** If `hasPlatform` is false, the pods act as Docker Compose services, and get recovery orders through a flag. */
   constructor(site: Site, hasPlatform: boolean = true) {
@@ -59,11 +59,11 @@ export class StatefulSet {
     }
   }
 
-  get pods(): readonly Machine[] {
+  get pods(): readonly SimMachine[] {
     return this.#site.machines.slice(0, this.platform.wantedSize);
   }
 
-  anyPod(): Machine {
+  anyPod(): SimMachine {
     return defined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
   }
 
@@ -78,7 +78,7 @@ export class StatefulSet {
   }
 
   /** Resolves when the pod has ended. It is created again if it is wanted. */
-  async delete(pod: Machine): Promise<void> {
+  async delete(pod: SimMachine): Promise<void> {
     if (this.#terminating.has(pod)) return;
     this.#terminating.add(pod);
     await pod.stop(GRACE_MS);
@@ -86,13 +86,13 @@ export class StatefulSet {
     this.#startSoon(pod);
   }
 
-  crash(pod: Machine): void {
+  crash(pod: SimMachine): void {
     pod.losePower();
     this.#startSoon(pod);
   }
 
   /** Starts the pod with another volume, and returns its former one. */
-  replaceVolume(pod: Machine, volume: Volume): Volume {
+  replaceVolume(pod: SimMachine, volume: Volume): Volume {
     const former = pod.drive.volume;
     this.#site.record(`gives ${pod.host} ${volume.hasMember ? "an old" : "an empty"} volume`);
     pod.kill();
@@ -102,19 +102,19 @@ export class StatefulSet {
     return former;
   }
 
-  forgetPast(): void {
+  resetObservations(): void {
     this.log = [];
     this.leastSize = this.platform.wantedSize;
     this.#exits.clear();
   }
 
-  #startSoon(pod: Machine): void {
+  #startSoon(pod: SimMachine): void {
     this.#site.clock.setTimer(this.#site.environment.random.skewed(10, 2000), () => {
       if (this.pods.includes(pod) && !this.#terminating.has(pod)) pod.start();
     });
   }
 
-  #countExit(pod: Machine): void {
+  #countExit(pod: SimMachine): void {
     const exits = (this.#exits.get(pod) ?? 0) + 1;
     this.#exits.set(pod, exits);
     if (exits <= MAX_EXITS) return;

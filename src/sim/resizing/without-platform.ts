@@ -1,11 +1,11 @@
 /** Majority loss with --auto-join outside Kubernetes. The operator adds the logged --replace-cluster flag member by member. */
 import { SYNC_MS } from "../lifecycle/disasters.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import type { Installation } from "./installation.ts";
-import { CALLS_END_MS, advised } from "./losses.ts";
+import { CALL_DRAIN_MS, awaitLoggedAdvice } from "./losses.ts";
 
-const FLAG = /--replace-cluster ([^\s"'\\]+)/;
+const REPLACE_FLAG_PATTERN = /--replace-cluster ([^\s"'\\]+)/;
 const REPEAT_MS = 40_000;
 const CUT_OFF_MS = 12_000;
 
@@ -19,14 +19,15 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
   const lost = pods.slice(survivors.length);
   const down = random.some(lost, random.pick([0, 0.5, 1]));
   const kept = [...site.ledger.acknowledged];
-  for (const pod of survivors) await site.require(`${pod.host} has all writes`, () => clients.readAll(pod));
+  for (const pod of survivors)
+    await site.requireEventually(`${pod.host} has all writes`, () => clients.readAll(pod));
   await site.sleep(SYNC_MS);
   for (const pod of lost) {
     pod.isMasked = down.includes(pod);
     if (pod.isMasked) pod.kill();
     else installation.lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
   }
-  await site.sleep(CALLS_END_MS);
+  await site.sleep(CALL_DRAIN_MS);
   site.ledger.acknowledged = kept;
   set.log = [];
   const order = await followAdvice(installation, survivors);
@@ -41,11 +42,11 @@ export async function loseMajorityWithoutPlatform(installation: Installation): P
 }
 
 /** Restarts members with the advised --replace-cluster value, some late or never. Resolves to it once a write succeeds. */
-async function followAdvice(installation: Installation, survivors: readonly Machine[]): Promise<string> {
+async function followAdvice(installation: Installation, survivors: readonly SimMachine[]): Promise<string> {
   const { site, set, clients } = installation;
   const { random } = site.environment;
   let order = "";
-  const give = async (pods: readonly Machine[]): Promise<void> => {
+  const give = async (pods: readonly SimMachine[]): Promise<void> => {
     site.record(`gives the order ${order} to ${pods.map(({ host }) => host).join(", ")}`);
     for (const pod of pods) set.orders.set(pod, order);
     await Promise.all(pods.map((pod) => set.delete(pod)));
@@ -53,9 +54,9 @@ async function followAdvice(installation: Installation, survivors: readonly Mach
   const serves = async (): Promise<boolean> =>
     (await Promise.all(survivors.map((pod) => clients.put(pod)))).includes(true);
   clients.expectsNewCluster = true;
-  await site.require("an order has replaced the cluster", async () => {
-    order = await advised(installation, FLAG);
-    if (installation.happens("orderForSome", 0.5)) {
+  await site.requireEventually("an order has replaced the cluster", async () => {
+    order = await awaitLoggedAdvice(installation, REPLACE_FLAG_PATTERN);
+    if (installation.drawFault("orderForSome", 0.5)) {
       await give(random.some(set.pods, 0.5));
       if (await site.until(serves, random.int(0, REPEAT_MS))) return true;
     }

@@ -47,7 +47,7 @@ interface ClusterSpec {
   readonly servers?: readonly Pick<ServerSpec, "base" | "log" | "term" | "votedFor">[];
 }
 
-export class Cluster {
+export class ManualCluster {
   readonly servers: ManualServer[];
   readonly checker = new SafetyChecker();
   readonly random: Random;
@@ -56,7 +56,7 @@ export class Cluster {
   readonly #down = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
   /** The requests that each server has received and not answered yet. */
-  readonly #asked: Map<RpcId, Call>[];
+  readonly #unansweredCalls: Map<RpcId, Call>[];
   readonly #options: Partial<RaftOptions>;
 
   constructor({ size, seed = 1, options = {}, servers = [] }: ClusterSpec) {
@@ -67,7 +67,7 @@ export class Cluster {
     this.servers = voters.map(
       (id) => new ManualServer({ id, voters, ...servers[id], options: this.#options }),
     );
-    this.#asked = voters.map(() => new Map());
+    this.#unansweredCalls = voters.map(() => new Map());
   }
 
   get up(): readonly ManualServer[] {
@@ -98,8 +98,8 @@ export class Cluster {
       this.messages.push({ call, from: id, to, reply: null });
     }
     for (const [rpc, reply] of server.replies) {
-      const call = this.#askedOf(id).get(rpc);
-      this.#askedOf(id).delete(rpc);
+      const call = this.#unansweredCallsAt(id).get(rpc);
+      this.#unansweredCallsAt(id).delete(rpc);
       if (call !== undefined && !call.settled) {
         this.messages.push({ call, from: id, to: call.from, reply });
       }
@@ -109,8 +109,8 @@ export class Cluster {
     return result;
   }
 
-  #askedOf(id: MemberId): Map<RpcId, Call> {
-    return defined(this.#asked[id], `server ${id}`);
+  #unansweredCallsAt(id: MemberId): Map<RpcId, Call> {
+    return defined(this.#unansweredCalls[id], `server ${id}`);
   }
 
   /** Delivers messages to one server in one turn. Messages on a cut link or to a crashed server are lost. */
@@ -121,7 +121,7 @@ export class Cluster {
     if (to !== undefined) {
       this.act(to, (server) =>
         server.turn((raft) => {
-          for (const message of arriving) this.#hand(server, raft, message);
+          for (const message of arriving) this.#passToCore(server, raft, message);
         }),
       );
     }
@@ -137,9 +137,9 @@ export class Cluster {
     return !this.#cutLinks.has(`${from}>${to}`);
   }
 
-  #hand(server: ManualServer, raft: Raft, { call, reply }: Message): void {
+  #passToCore(server: ManualServer, raft: Raft, { call, reply }: Message): void {
     if (reply === null) {
-      this.#askedOf(server.id).set(server.feed(raft, call.request), call);
+      this.#unansweredCallsAt(server.id).set(server.feed(raft, call.request), call);
     } else if (!call.settled) {
       call.settled = true;
       raft.handleReply(call.to, call.request, reply);
@@ -244,7 +244,7 @@ export class Cluster {
     }
     assert(id === this.servers.length, `the next new server is ${this.servers.length}`);
     this.servers.push(new ManualServer({ id, configuration: [], hardState, options: this.#options }));
-    this.#asked.push(new Map());
+    this.#unansweredCalls.push(new Map());
   }
 
   /** Returns the highest term of all servers except `id`. */
@@ -258,11 +258,11 @@ export class Cluster {
   crash(id: MemberId): void {
     this.#down.add(id);
     for (const { call } of this.messages) if (call.from === id) call.settled = true;
-    for (const asked of this.#asked) {
+    for (const asked of this.#unansweredCalls) {
       for (const call of asked.values()) if (call.from === id) call.settled = true;
     }
-    const unanswered = [...this.#askedOf(id).values()];
-    this.#askedOf(id).clear();
+    const unanswered = [...this.#unansweredCallsAt(id).values()];
+    this.#unansweredCallsAt(id).clear();
     for (const call of unanswered) this.giveUp(call);
   }
 

@@ -7,7 +7,7 @@ import type { PersistentState } from "../../engine/raft/persistent-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Random } from "../../base/random.ts";
 
-type Group = Persist & { readonly sequence: number };
+type WriteBatch = Persist & { readonly sequence: number };
 
 /** A server's disk in a scenario. Batches of writes become durable in order, and only when `complete` is called. */
 export class ManualDisk {
@@ -23,7 +23,7 @@ export class ManualDisk {
   /** Whether the disk is full. No write becomes durable meanwhile. */
   full = false;
   /** The batches of writes that are not durable yet, oldest first. */
-  #pending: Group[] = [];
+  #pending: WriteBatch[] = [];
 
   constructor({ hardState, log, snapshot, configuration }: PersistentState) {
     this.hardState = hardState;
@@ -62,7 +62,7 @@ export class ManualDisk {
     return index <= this.snapshot.index || this.entryAt(index)?.term === term;
   }
 
-  write(group: Group): void {
+  write(group: WriteBatch): void {
     const last = this.#pending.at(-1)?.sequence;
     assert(last === undefined || group.sequence === last + 1, `group ${group.sequence} after ${last}`);
     this.#pending.push(group);
@@ -102,7 +102,7 @@ export class ManualDisk {
   }
 
   /** Returns the steps of a write batch in the order that batch.ts requires: the hard state, then the log. */
-  #stepsOf({ hardState, writes }: Group): readonly (() => void)[] {
+  #stepsOf({ hardState, writes }: WriteBatch): readonly (() => void)[] {
     const steps = writes.flatMap((write) => this.#stepsOfWrite(write));
     return hardState === null ? steps : [() => void (this.hardState = hardState), ...steps];
   }

@@ -20,7 +20,7 @@ import type { RaftOptions } from "../../engine/raft/options.ts";
 import { Raft, type RaftStatus } from "../../engine/raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { TransferResult } from "../../engine/raft/transfer.ts";
-import { command } from "./text-command.ts";
+import { textCommand } from "./text-command.ts";
 import type { Random } from "../../base/random.ts";
 import { ManualDisk } from "./manual-disk.ts";
 
@@ -113,7 +113,7 @@ export class ManualServer {
     const before = this.status;
     const result = inputs(this.#raft);
     do {
-      this.obey(this.#raft.takeBatch());
+      this.processBatch(this.#raft.takeBatch());
     } while (this.#raft.hasMore);
     const after = this.status;
     const [violation] = [
@@ -148,7 +148,7 @@ export class ManualServer {
 
   /** Proposes commands in one turn. Returns false if one is not accepted. */
   propose(...commands: readonly string[]): boolean {
-    return this.turn((raft) => commands.every((text) => raft.propose(command(text)).kind === "accepted"));
+    return this.turn((raft) => commands.every((text) => raft.propose(textCommand(text)).kind === "accepted"));
   }
 
   change(change: ConfigurationChange): ChangeResult {
@@ -223,7 +223,7 @@ export class ManualServer {
     return new Raft(this.#options, this.disk.recovered);
   }
 
-  protected obey(batch: Batch): void {
+  protected processBatch(batch: Batch): void {
     this.events.push(...batch.events);
     for (const outgoing of batch.requests) {
       this.#checkRequest(outgoing);

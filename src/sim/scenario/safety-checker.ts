@@ -5,7 +5,7 @@ import { majority } from "../../engine/raft/quorum.ts";
 import { isSameEntry, LogMatching } from "../checks/raft/log-matching.ts";
 import type { ManualServer } from "./manual-server.ts";
 
-interface Committed {
+interface CommittedEntry {
   readonly entry: Entry;
   /** A term in which some server knew the entry to be committed. All leaders of later terms must have it. */
   readonly knownInTerm: Term;
@@ -16,7 +16,7 @@ interface Committed {
  * and leaders, so it also notices a violation by a server that has crashed since.
  */
 export class SafetyChecker {
-  readonly committed: Committed[] = [];
+  readonly committed: CommittedEntry[] = [];
   readonly #leaders = new Map<Term, MemberId>();
   readonly #logMatching = new LogMatching();
   readonly #votes = new Map<string, MemberId>();

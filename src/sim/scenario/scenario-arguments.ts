@@ -1,8 +1,8 @@
 import type { Entry, LogIndex, Payload, MemberId, Term } from "../../engine/raft/entry.ts";
-import { command } from "./text-command.ts";
+import { textCommand } from "./text-command.ts";
 
 /** Links between servers. `nth` selects a single message in flight, counted from 1. */
-export interface Link {
+export interface LinkSelector {
   readonly froms: readonly MemberId[] | "all";
   readonly tos: readonly MemberId[] | "all";
   readonly nth: number | null;
@@ -73,13 +73,13 @@ export function idsOf(text: string): readonly MemberId[] {
 }
 
 /** Parses `3(2)`, an index and a term. */
-export function positionOf(text: string): readonly [LogIndex, Term] {
+export function parseLogPosition(text: string): readonly [LogIndex, Term] {
   const [, index, term] = /^(\d+)\((\d+)\)$/.exec(text) ?? fail(`"${text}" is not index(term)`);
   return [numberOf(index ?? ""), numberOf(term ?? "")];
 }
 
 /** Parses `0->1`, `0->1,2`, `*->1` or `0->1:2`. */
-export function linkOf(text: string): Link {
+export function linkOf(text: string): LinkSelector {
   const [, from, to, nth] =
     /^([\d,]+|\*)->([\d,]+|\*)(?::(\d+))?$/.exec(text) ?? fail(`"${text}" is not a link`);
   return { froms: sideOf(from), tos: sideOf(to), nth: nth === undefined ? null : numberOf(nth) };
@@ -90,10 +90,10 @@ function sideOf(ids: string | undefined): readonly MemberId[] | "all" {
 }
 
 /** Parses `1,1:x,2:-`, the entries after `index`: terms, each with a command or `-` for a no-op. */
-export function entriesAfter(index: LogIndex, text: string): readonly Entry[] {
+export function parseEntriesAfter(index: LogIndex, text: string): readonly Entry[] {
   return text.split(",").map((word, at) => {
     const [, term = "", name = ""] = /^(\d+)(?::(\S+))?$/.exec(word) ?? fail(`"${word}" is not an entry`);
-    const payload: Payload = name === "-" ? { kind: "noop" } : command(name);
+    const payload: Payload = name === "-" ? { kind: "noop" } : textCommand(name);
     return { index: index + 1 + at, term: numberOf(term), payload };
   });
 }

@@ -4,12 +4,12 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftEvent, StepDownReason } from "../../engine/raft/event.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
-import { Cluster, type Message } from "./cluster.ts";
+import { ManualCluster, type Message } from "./cluster.ts";
 import type { ServerSpec, ManualServer } from "./manual-server.ts";
 import { messageText, replyText } from "./scenario-text.ts";
 
 /** The sender of hand-written requests. No server has this id. */
-const HAND: MemberId = -1;
+const SCRIPT_SENDER_ID: MemberId = -1;
 
 /** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
 export const ELECTION_TIMEOUT_MIN_TICKS = 10;
@@ -41,7 +41,7 @@ class ElectionClocks {
   readonly #timeouts: number[];
   readonly #elapsed: number[];
   /** The timeouts of the running timers. */
-  readonly #drawn: number[] = [];
+  readonly #activeTimeouts: number[] = [];
   /** The server that resets its timer next. null while the servers are created, in the order of their ids. */
   acting: MemberId | null = null;
   #created = 0;
@@ -56,12 +56,12 @@ class ElectionClocks {
     const id = this.acting ?? this.#created;
     if (this.acting === null) this.#created += 1;
     this.#elapsed[id] = 0;
-    this.#drawn[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
-    return this.#drawn[id];
+    this.#activeTimeouts[id] = defined(this.#timeouts[id], `a timeout of server ${id}`);
+    return this.#activeTimeouts[id];
   }
 
   remaining(id: MemberId): number {
-    return Math.max(0, (this.#drawn[id] ?? 0) - this.elapsed(id));
+    return Math.max(0, (this.#activeTimeouts[id] ?? 0) - this.elapsed(id));
   }
 
   /** Adds a timer for the server that is created next. */
@@ -99,7 +99,7 @@ function checkTimeout(timeout: number): void {
  * A cluster for scenarios: it sets the election timeouts, makes every write durable at once unless the disk is paused,
  * accepts hand-written requests, and notes events for the output.
  */
-export class ScenarioCluster extends Cluster {
+export class ScenarioCluster extends ManualCluster {
   /** Lines about events since the last call of takeNotes. */
   #notes: string[] = [];
   /** The initial configuration. */
@@ -181,7 +181,7 @@ export class ScenarioCluster extends Cluster {
     } else if (event.kind === "transferFailed") {
       this.note(`${id} continues to lead: ${event.to} did not take over`);
     } else if (event.kind === "becameFollower" && wasLeader) {
-      this.note(`${id} steps down: ${REASONS[event.reason]}`);
+      this.note(`${id} steps down: ${STEP_DOWN_TEXTS[event.reason]}`);
     } else if (event.kind === "becameLeader" && this.#runTick !== null) {
       this.note(`${id} leads term ${event.term}`);
     }
@@ -189,11 +189,11 @@ export class ScenarioCluster extends Cluster {
 
   #noteSent(sent: readonly Message[]): void {
     for (const message of sent) {
-      if (message.to === HAND && message.reply !== null) {
+      if (message.to === SCRIPT_SENDER_ID && message.reply !== null) {
         this.note(`${message.from} replies: ${replyText(message.reply)}`);
       } else if (this.tracing) this.note(`${message.from}->${message.to} ${messageText(message)}`);
     }
-    this.messages = this.messages.filter(({ to }) => to !== HAND);
+    this.messages = this.messages.filter(({ to }) => to !== SCRIPT_SENDER_ID);
   }
 
   override join(id: MemberId, leader: ManualServer): void {
@@ -254,7 +254,7 @@ export class ScenarioCluster extends Cluster {
    * Lets `voters` forget their leader, then lets `id` time out. Delivers its vote requests to `voters` and their
    * replies, and loses the other requests. What the winner then sends stays in flight.
    */
-  standForElection(id: MemberId, voters: readonly MemberId[]): void {
+  campaign(id: MemberId, voters: readonly MemberId[]): void {
     assert(this.server(id).status.role !== "leader", `server ${id} leads already`);
     for (const voter of voters) {
       const { role, leaderId } = this.server(voter).status;
@@ -282,9 +282,9 @@ export class ScenarioCluster extends Cluster {
   /** Sends a hand-written request. The reply is noted when it arrives. */
   sendByHand(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
-    const call = { from: HAND, to: id, request, settled: false };
+    const call = { from: SCRIPT_SENDER_ID, to: id, request, settled: false };
     this.#handWritten.push(call);
-    this.deliver({ call, from: HAND, to: id, reply: null });
+    this.deliver({ call, from: SCRIPT_SENDER_ID, to: id, reply: null });
   }
 
   pauseDisk(id: MemberId): void {
@@ -311,7 +311,7 @@ export class ScenarioCluster extends Cluster {
   }
 }
 
-const REASONS: Readonly<Record<StepDownReason, string>> = {
+const STEP_DOWN_TEXTS: Readonly<Record<StepDownReason, string>> = {
   higherTerm: "it saw a higher term",
   otherLeader: "another server leads",
   noQuorum: "it cannot reach a majority",

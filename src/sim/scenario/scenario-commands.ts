@@ -6,13 +6,13 @@ import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Message } from "./cluster.ts";
 import {
-  entriesAfter,
+  parseEntriesAfter,
   fail,
   idsOf,
-  type Link,
+  type LinkSelector,
   linkOf,
   numberOf,
-  positionOf,
+  parseLogPosition,
   ScenarioArguments,
 } from "./scenario-arguments.ts";
 import { DEFAULT_TIMEOUT_TICKS, ScenarioCluster, type ScenarioSpec } from "./scenario-cluster.ts";
@@ -21,7 +21,7 @@ import { groupedLines, type LogRow, logTable, messageText, statusText } from "./
 /** Runs the commands of one scenario. scenario.ts describes them. */
 export class ScenarioCommands {
   #spec: { size: number; timeouts: readonly number[]; options: Partial<RaftOptions> } | null = null;
-  readonly #given: ScenarioSpec["servers"][number][] = [];
+  readonly #initialStates: ScenarioSpec["servers"][number][] = [];
   #cluster: ScenarioCluster | null = null;
   readonly #onStart: (cluster: ScenarioCluster) => void;
 
@@ -37,7 +37,7 @@ export class ScenarioCommands {
       for (const { name, args } of commands) this.#setUp(name, args);
       return [];
     }
-    const cluster = this.#started();
+    const cluster = this.#ensureStarted();
     const before = statuses(cluster);
     const shown = commands.flatMap(({ name, args }) => {
       const command = COMMANDS[name] ?? fail(`there is no command "${name}"`);
@@ -81,19 +81,19 @@ export class ScenarioCommands {
     const snapshot = args.named("snapshot");
     const base = snapshot === null ? ORIGIN : snapshotOf(snapshot);
     for (const id of idsOf(args.word("the ids"))) {
-      this.#given[id] = {
+      this.#initialStates[id] = {
         base,
-        ...(log === null ? {} : { log: entriesAfter(base.index, log) }),
+        ...(log === null ? {} : { log: parseEntriesAfter(base.index, log) }),
         ...(term === null ? {} : { term: numberOf(term) }),
         ...(vote === null ? {} : { votedFor: numberOf(vote) }),
       };
     }
   }
 
-  #started(): ScenarioCluster {
+  #ensureStarted(): ScenarioCluster {
     const spec = this.#spec ?? fail('the first command must be "cluster"');
     if (this.#cluster === null) {
-      this.#cluster = new ScenarioCluster({ ...spec, servers: this.#given });
+      this.#cluster = new ScenarioCluster({ ...spec, servers: this.#initialStates });
       this.#onStart(this.#cluster);
     }
     return this.#cluster;
@@ -114,8 +114,8 @@ const COMMANDS: Readonly<Record<string, Command>> = {
   },
   elect(cluster, args) {
     const id = idOf(args);
-    if (args.optional() === "by") cluster.standForElection(id, idsOf(args.word("the ids of the voters")));
-    else cluster.standForElection(id, othersThan(cluster, [id]));
+    if (args.optional() === "by") cluster.campaign(id, idsOf(args.word("the ids of the voters")));
+    else cluster.campaign(id, othersThan(cluster, [id]));
   },
   timeout(cluster, args) {
     cluster.setElectionTimeout(idOf(args), numberOf(args.word("the ticks")));
@@ -154,13 +154,13 @@ const COMMANDS: Readonly<Record<string, Command>> = {
     return cluster.read(id) === null ? [doesNotLead(id, leaderId)] : [];
   },
   deliver(cluster, args) {
-    for (const message of selected(cluster, args)) cluster.deliver(message);
+    for (const message of selectedMessages(cluster, args)) cluster.deliver(message);
   },
   drop(cluster, args) {
-    for (const message of selected(cluster, args)) cluster.lose(message);
+    for (const message of selectedMessages(cluster, args)) cluster.lose(message);
   },
   copy(cluster, args) {
-    for (const message of selected(cluster, args)) cluster.duplicate(message);
+    for (const message of selectedMessages(cluster, args)) cluster.duplicate(message);
   },
   settle(cluster, args) {
     const ids = args.optional();
@@ -254,7 +254,7 @@ const COMMANDS: Readonly<Record<string, Command>> = {
   network(cluster, args) {
     const counts = new Map<string, number>();
     if (cluster.messages.length === 0) return ["no messages in flight"];
-    return selected(cluster, args).map((message) => {
+    return selectedMessages(cluster, args).map((message) => {
       const link = `${message.from}->${message.to}`;
       const nth = (counts.get(link) ?? 0) + 1;
       counts.set(link, nth);
@@ -313,12 +313,12 @@ function othersThan(cluster: ScenarioCluster, ids: readonly MemberId[]): readonl
   return allIds(cluster).filter((id) => !ids.includes(id));
 }
 
-function sideOf(cluster: ScenarioCluster, side: Link["froms"]): readonly MemberId[] {
+function sideOf(cluster: ScenarioCluster, side: LinkSelector["froms"]): readonly MemberId[] {
   return side === "all" ? allIds(cluster) : side;
 }
 
 /** Returns the messages in flight on the given links, by default on all links, oldest first. */
-function selected(cluster: ScenarioCluster, args: ScenarioArguments): readonly Message[] {
+function selectedMessages(cluster: ScenarioCluster, args: ScenarioArguments): readonly Message[] {
   const words = args.rest();
   if (words.length === 0) return [...cluster.messages];
   const chosen = words.map(linkOf).flatMap(({ froms, tos, nth }) => {
@@ -336,7 +336,7 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
   const from = numberOf(args.named("from") ?? fail("expected from="));
   const term = numberOf(args.named("term") ?? fail("expected term="));
   if (kind === "append") {
-    const [prevLogIndex, prevLogTerm] = positionOf(args.named("after") ?? "0(0)");
+    const [prevLogIndex, prevLogTerm] = parseLogPosition(args.named("after") ?? "0(0)");
     const written = args.named("entries");
     return {
       kind: "appendEntries",
@@ -344,7 +344,7 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
       leaderId: from,
       prevLogIndex,
       prevLogTerm,
-      entries: written === null ? [] : entriesAfter(prevLogIndex, written),
+      entries: written === null ? [] : parseEntriesAfter(prevLogIndex, written),
       leaderCommit: numberOf(args.named("commit") ?? "0"),
       round: 0,
     };
@@ -355,7 +355,7 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
   }
   if (kind === "timeout-now") return { kind: "timeoutNow", term, leaderId: from };
   if (kind !== "vote" && kind !== "pre-vote") fail(`there is no request "${kind}"`);
-  const [lastLogIndex, lastLogTerm] = positionOf(args.named("last") ?? "0(0)");
+  const [lastLogIndex, lastLogTerm] = parseLogPosition(args.named("last") ?? "0(0)");
   return {
     kind: "requestVote",
     term,
@@ -367,7 +367,7 @@ function requestOf(args: ScenarioArguments, configuration: Configuration): Reque
 }
 
 function snapshotOf(text: string): SnapshotPosition {
-  const [index, term] = positionOf(text);
+  const [index, term] = parseLogPosition(text);
   return { index, term };
 }
 

@@ -31,7 +31,7 @@ export async function restartInLoop(pair: SitePair): Promise<void> {
   const before = meter.snapshotTimesMs.length;
   meter.onSnapshot = () => pair.killAgents();
   for (const endMs = source.clock.nowMs() + LOOP_MS; source.clock.nowMs() < endMs; await source.sleep(100))
-    pair.keepAgent({ maxRestMs: LOOP_MS });
+    pair.ensureAgentRunning({ maxRestMs: LOOP_MS });
   meter.onSnapshot = () => {};
   const count = meter.snapshotTimesMs.length - before;
   check("Source is spared", count <= SNAPSHOTS_IN_LOOP, () => `a restart loop asks for ${count} snapshots`);
@@ -61,7 +61,7 @@ export async function fillStandby(pair: SitePair): Promise<void> {
 
 function changeAlarm({ standby }: SitePair, action: number): Promise<void> {
   const change = request("Maintenance/Alarm", [1, action], [2, 7], [3, ALARM.noSpace]);
-  return standby.require("the alarm changes", async () =>
-    standby.isGenuine(await standby.call(standby.machines[0], change)),
+  return standby.requireEventually("the alarm changes", async () =>
+    standby.isFromRealCluster(await standby.call(standby.machines[0], change)),
   );
 }

@@ -3,9 +3,9 @@ import { Authenticator } from "../../auth/identity.ts";
 import { expectedError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
-import { Budget } from "../../standby/rpc/budget.ts";
-import type { Side } from "../../standby/rpc/link.ts";
-import type { FollowParts } from "../../standby/parts.ts";
+import { SourceBudget } from "../../standby/rpc/budget.ts";
+import type { ClusterAccess } from "../../standby/rpc/link.ts";
+import type { FollowDependencies } from "../../standby/parts.ts";
 import { createScratch } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";
@@ -15,7 +15,7 @@ import { SECRET } from "../world/rpc/system.ts";
 export const FOLLOW_HOST = "follow";
 const PROBE_MS = 1000;
 
-export type FollowCommand = (parts: FollowParts) => Promise<unknown>;
+export type FollowCommand = (parts: FollowDependencies) => Promise<unknown>;
 
 export class FollowProcess {
   hasEnded = false;
@@ -42,18 +42,18 @@ export class FollowProcess {
   }
 }
 
-function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess): FollowParts {
+function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess): FollowDependencies {
   const { network } = source;
   const { random, record } = source.environment;
   const dialer = new SimDialer(network, { host: FOLLOW_HOST, clock }, null);
-  const sideOf = (name: Side["name"], { machines }: Site): Side => ({
+  const sideOf = (name: ClusterAccess["name"], { machines }: Site): ClusterAccess => ({
     name,
     addresses: random.shuffle(machines).map(({ address }) => address),
     dialer: new Authenticator({ dialer, secretPath: null }, SECRET).asServer,
     logins: async () => [],
   });
   const log = (what: string, detail?: LogFields): void => record({ subject, what, detail });
-  const budget = new Budget(clock, {
+  const budget = new SourceBudget(clock, {
     readBytesPerSecond: random.pick([10_000, 1_000_000]),
     maxRestMs: 5000,
     backlogBytes: random.pick([8000, 1_000_000]),

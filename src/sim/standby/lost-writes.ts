@@ -5,9 +5,9 @@ import type { Site } from "../lifecycle/site.ts";
 import type { SitePair } from "./site-pair.ts";
 
 /** Calls `write`, then gives the source's machines files that lack those writes. */
-type Loss = (source: Site, write: () => Promise<void>) => Promise<void>;
+type WriteLossFault = (source: Site, write: () => Promise<void>) => Promise<void>;
 
-export const rollBack: Loss = async ({ machines }, write) => {
+export const rollBack: WriteLossFault = async ({ machines }, write) => {
   const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
   await write();
   for (const [machine, copy] of copies) {
@@ -16,7 +16,7 @@ export const rollBack: Loss = async ({ machines }, write) => {
   }
 };
 
-export const empty: Loss = async (source, write) => {
+export const wipeSource: WriteLossFault = async (source, write) => {
   await write();
   const initialCluster = source.machines.map(({ address }) => address);
   for (const machine of source.machines) {
@@ -26,7 +26,7 @@ export const empty: Loss = async (source, write) => {
 };
 
 /** Makes the source lose writes, and checks that the standby keeps them and asks for --reload. Rejects with Violation. */
-export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
+export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<void> {
   const { source, workload, witness } = pair;
   const { random } = source.environment;
   await pair.settle();
@@ -34,31 +34,31 @@ export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
     await workload.write();
     // Lose at least three revisions, because two lease expiries may recur identically in the new history.
     await workload.advanceTo(witness.revision + 3);
-    await source.require("the source has a key", () => workload.putKept());
+    await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await pair.catchUp();
     if (random.chance(0.7)) await pair.endAgents();
     witness.acknowledged = [];
-    witness.onlyCopies = workload.kept.splice(0);
+    witness.onlyCopies = workload.permanentKeys.splice(0);
   });
   if (witness.onlyCopies.length === 0) return;
   for (const machine of source.machines) machine.start();
-  for (const machine of source.machines) await source.adopt(machine);
+  for (const machine of source.machines) await source.adoptClusterOf(machine);
   // Write a key that survives compaction. Without one, the new history could look like a continuation of the old.
-  await source.require("the source has a key", () => workload.putKept());
+  await source.requireEventually("the source has a key", () => workload.putPermanentKey());
   await workload.write();
   if (random.chance(0.7)) {
     await workload.advanceTo(witness.revision + 2);
     if (random.chance(0.7)) await hideLoss(pair);
   }
   const isHeld = await source.until(() => {
-    pair.keepAgent();
+    pair.ensureAgentRunning();
     return witness.notes?.hasParted === true && witness.notes.fault.includes("--reload");
   });
   check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(witness.notes)}`);
   await workload.compact();
   await source.sleep(random.pick([0, 2000]));
   witness.onlyCopies = [];
-  pair.hasParted = true;
+  pair.hasDiverged = true;
 }
 
 /** Disguises the rollback: repeated compactions remove the standby's revision at the source, and raise its log index. */

@@ -1,46 +1,46 @@
 /** A source, its standby, and the agents between them. */
-import { Agent } from "../../standby/agent.ts";
-import { Budget, type Allowance } from "../../standby/rpc/budget.ts";
+import { StandbyAgent } from "../../standby/agent.ts";
+import { SourceBudget, type SourceLoadLimits } from "../../standby/rpc/budget.ts";
 import { check } from "../checks/violation.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { Site } from "../lifecycle/site.ts";
 import { FollowProcess, type FollowCommand } from "./follow-process.ts";
 import { SourceMeter } from "./source-meter.ts";
-import { Witness } from "./witness.ts";
-import { Workload } from "./workload.ts";
-import { reload, UNPROVEN } from "../../standby/loading.ts";
+import { StandbyChecker } from "./witness.ts";
+import { StandbyWorkload } from "./workload.ts";
+import { reload, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 
 export class SitePair {
   readonly source: Site;
   readonly standby: Site;
-  readonly witness: Witness;
+  readonly witness: StandbyChecker;
   readonly meter: SourceMeter;
-  readonly workload: Workload;
+  readonly workload: StandbyWorkload;
   /** Whether the source has changed its history since the standby last caught up. */
-  hasParted = false;
+  hasDiverged = false;
   #mayReload = false;
   readonly #processes: FollowProcess[] = [];
-  readonly #agents: Agent[] = [];
+  readonly #agents: StandbyAgent[] = [];
 
-  constructor(source: Site, outcomes: Outcomes) {
+  constructor(source: Site, outcomes: OutcomeCounts) {
     this.source = source;
     this.standby = new Site(source.environment, source.machines.length, source);
-    this.witness = new Witness(source, this.standby);
+    this.witness = new StandbyChecker(source, this.standby);
     this.meter = new SourceMeter(source, this.witness);
-    this.workload = new Workload(source, this.standby, this.witness, outcomes);
+    this.workload = new StandbyWorkload(source, this.standby, this.witness, outcomes);
   }
 
   start(name: string, command: FollowCommand): FollowProcess {
     return new FollowProcess(this.source, this.standby, name, command);
   }
 
-  startAgent(reloads: boolean = false, allowance: Partial<Allowance> = {}): void {
+  startAgent(reloads: boolean = false, allowance: Partial<SourceLoadLimits> = {}): void {
     this.#mayReload ||= reloads;
     const process = this.start(`agent${this.#processes.length}`, async (parts) => {
       if (reloads) await reload(parts);
-      const budget = new Budget(parts.clock, { ...parts.source.budget.allowance, ...allowance });
+      const budget = new SourceBudget(parts.clock, { ...parts.source.budget.allowance, ...allowance });
       this.meter.agents.set(parts.clock, budget.allowance.backlogBytes);
-      const agent = new Agent({ ...parts, source: { ...parts.source, budget } });
+      const agent = new StandbyAgent({ ...parts, source: { ...parts.source, budget } });
       await agent.begin();
       this.#agents.push(agent);
       await agent.run();
@@ -63,7 +63,7 @@ export class SitePair {
   }
 
   /** Starts an agent if none runs, as a service manager does. */
-  keepAgent(allowance?: Partial<Allowance>): void {
+  ensureAgentRunning(allowance?: Partial<SourceLoadLimits>): void {
     if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
   }
 
@@ -80,8 +80,8 @@ export class SitePair {
     const isCurrent = (): boolean =>
       witness.notes?.fault === "" && witness.notes.currentMs > formerMs && witness.areEqual;
     const hasCaughtUp = await source.until(async () => {
-      this.keepAgent();
-      if (witness.notes?.fault.includes(this.hasParted ? "--reload" : UNPROVEN)) {
+      this.ensureAgentRunning();
+      if (witness.notes?.fault.includes(this.hasDiverged ? "--reload" : UNPROVEN_ANCESTRY_MESSAGE)) {
         await this.endAgents();
         this.startAgent(true);
         await source.until(isCurrent, 20_000);
@@ -89,6 +89,6 @@ export class SitePair {
       return isCurrent();
     });
     check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(witness.notes)}`);
-    this.hasParted = false;
+    this.hasDiverged = false;
   }
 }

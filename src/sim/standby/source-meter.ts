@@ -2,10 +2,10 @@
 import { RPC } from "../../net/methods.ts";
 import { check } from "../checks/violation.ts";
 import type { Site } from "../lifecycle/site.ts";
-import { Fields } from "../world/clients/etcd-messages.ts";
+import { ProtoFields } from "../world/clients/etcd-messages.ts";
 import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
-import type { Witness } from "./witness.ts";
+import type { StandbyChecker } from "./witness.ts";
 
 const SNAPSHOTS_AT_ONCE = 4;
 const SNAPSHOT_EVERY_MS = 5000;
@@ -27,7 +27,7 @@ export class SourceMeter {
   /** The revision of the member at the first call of each connection. */
   readonly #revisions = new WeakMap<object, number>();
 
-  constructor(source: Site, witness: Witness) {
+  constructor(source: Site, witness: StandbyChecker) {
     this.#source = source;
     source.network.onCall = (arrived) => {
       if (arrived.caller.host !== FOLLOW_HOST) return;
@@ -37,17 +37,17 @@ export class SourceMeter {
       const present = witness.states.get(machine)?.revision ?? 0;
       const revision = this.#revisions.getOrInsert(arrived.connection, present);
       try {
-        if (arrived.path === RPC.Watch.Watch.path) this.#judgeWatch(arrived, revision);
-        if (arrived.path === RPC.Maintenance.Snapshot.path) this.#judgeSnapshot(arrived);
+        if (arrived.path === RPC.Watch.Watch.path) this.#checkWatch(arrived, revision);
+        if (arrived.path === RPC.Maintenance.Snapshot.path) this.#checkSnapshotRate(arrived);
       } catch (error) {
         source.environment.fail(error);
       }
     };
   }
 
-  #judgeWatch(arrived: ArrivedCall, revision: number): void {
+  #checkWatch(arrived: ArrivedCall, revision: number): void {
     const { caller, call, message } = arrived;
-    const [request] = new Fields(message).messages(WATCH.create);
+    const [request] = new ProtoFields(message).messages(WATCH.create);
     check("Source is spared", request?.integer(WATCH.fragment) === 0, () => "a watch asks for fragments");
     const behind = revision - (request?.integer(WATCH.startRevision) ?? 0);
     const isNear = behind * REVISION_BYTES <= (this.agents.get(caller.clock) ?? Infinity);
@@ -58,7 +58,7 @@ export class SourceMeter {
     this.#watches.set(caller.clock, arrived);
   }
 
-  #judgeSnapshot({ caller }: ArrivedCall): void {
+  #checkSnapshotRate({ caller }: ArrivedCall): void {
     if (!this.agents.has(caller.clock)) return;
     const nowMs = this.#source.clock.nowMs();
     const total = this.snapshotTimesMs.push(nowMs);

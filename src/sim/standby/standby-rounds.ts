@@ -2,14 +2,14 @@
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
-import { emptyVolume, restoreCluster } from "../lifecycle/disasters.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
+import { emptyVolume, restoreSiteFromBackup } from "../lifecycle/disasters.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
 import { fallFarBehind, fillStandby, restartInLoop } from "./burdens.ts";
-import { empty, loseWrites, rollBack } from "./lost-writes.ts";
+import { wipeSource, loseWrites, rollBack } from "./lost-writes.ts";
 import { SitePair } from "./site-pair.ts";
 import { Takeovers } from "./takeovers.ts";
 
@@ -17,7 +17,7 @@ export class StandbyRounds {
   readonly #pair: SitePair;
   readonly #random: Random;
 
-  constructor(source: Site, outcomes: Outcomes) {
+  constructor(source: Site, outcomes: OutcomeCounts) {
     this.#pair = new SitePair(source, outcomes);
     this.#random = source.environment.random;
   }
@@ -30,12 +30,12 @@ export class StandbyRounds {
     const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.create(), standby.create()]);
     // After a missed compaction, only a key that has survived shows that the history is the same.
-    await source.require("the source has a key", () => workload.putKept());
+    await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.write();
     workload.probe().catch(fail);
     for (let round = 0; round < rounds; round++) {
       for (const kind of random.shuffle(kinds).slice(0, random.int(2, 3))) {
-        pair.keepAgent();
+        pair.ensureAgentRunning();
         source.record(kind);
         faults.count(kind);
         await this.#faults[kind]();
@@ -95,7 +95,7 @@ export class StandbyRounds {
       machine.flags.state = "rejoin";
       machine.flags.initialCluster = standby.machines.map(({ address }) => address);
       machine.start();
-      await standby.require(`${machine.host} votes again`, () => standby.votes(machine));
+      await standby.requireEventually(`${machine.host} votes again`, () => standby.isVoting(machine));
     },
     stagedPartDamaged: async () => {
       // Skip a single-member standby, which has no second copy to repair from.
@@ -111,9 +111,9 @@ export class StandbyRounds {
     farBehind: () => fallFarBehind(this.#pair),
     followerLoops: () => restartInLoop(this.#pair),
     standbyFull: () => fillStandby(this.#pair),
-    sourceRestored: () => loseWrites(this.#pair, restoreCluster),
+    sourceRestored: () => loseWrites(this.#pair, restoreSiteFromBackup),
     sourceRolledBack: () => loseWrites(this.#pair, rollBack),
-    sourceEmptied: () => loseWrites(this.#pair, empty),
+    sourceEmptied: () => loseWrites(this.#pair, wipeSource),
   };
 
   async #underWrites(strike: () => Promise<void> | void): Promise<void> {
@@ -123,7 +123,7 @@ export class StandbyRounds {
   }
 
   /** Starts an agent with --reload, and waits until `holds` is true for a standby member or the reload is over. */
-  async #reloadUntil(holds: (machine: Machine) => boolean): Promise<void> {
+  async #reloadUntil(holds: (machine: SimMachine) => boolean): Promise<void> {
     const { standby, witness } = this.#pair;
     await this.#pair.endAgents();
     this.#pair.startAgent(true);
@@ -132,12 +132,12 @@ export class StandbyRounds {
       await standby.sleep(20);
   }
 
-  #hasStaged(machine: Machine): boolean {
+  #hasStaged(machine: SimMachine): boolean {
     return (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
   /** Zeroes the first chunk of a reload in progress. Returns false if that chunk is not in a value file yet. */
-  #damageStagedPart(machine: Machine): boolean {
+  #damageStagedPart(machine: SimMachine): boolean {
     const part = machine.isServing && this.#pair.witness.states.get(machine)?.store.staged.read(0);
     if (!part) return false;
     for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
@@ -154,7 +154,7 @@ export class StandbyRounds {
     return this.#random.chance(0.6) ? this.#pair.standby : this.#pair.source;
   }
 
-  #someOf({ machines }: Site): readonly Machine[] {
+  #someOf({ machines }: Site): readonly SimMachine[] {
     return this.#random.shuffle(machines).slice(0, this.#random.pick([1, 1, 2, machines.length]));
   }
 }

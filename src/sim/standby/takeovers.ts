@@ -1,26 +1,26 @@
 /** The end of a standby run: takeovers that fail, and then one that must succeed. */
-import { timeText } from "../../backup/archive/coverage-text.ts";
+import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { reload } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
 import { abortTakeover, planWithLostSource } from "../../standby/takeover/exits.ts";
-import { fenceOf, setFence } from "../../standby/rpc/fence.ts";
+import { fenceIdOf, setFence } from "../../standby/rpc/fence.ts";
 import { Takeover } from "../../standby/takeover/takeover.ts";
 import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { FOLLOW_HOST, type FollowCommand, type FollowProcess } from "./follow-process.ts";
 import type { SitePair } from "./site-pair.ts";
 
 /** The probability of each recoverable takeover fault. It is high because few seeds reach a takeover. */
-const OFTEN = 0.75;
+const RECOVERABLE_FAULT_CHANCE = 0.75;
 const NOTICE_MS = 10_000;
 /** How long a supervisor may wait before a restart. */
 const RESTART_MS = [1000, 1000, 5000, 25_000] as const;
-const OUT_OF_SIGHT_MS = 4000;
+const UNREACHABLE_MS = 4000;
 
 const abort: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
 
@@ -30,15 +30,15 @@ export class Takeovers {
   readonly #pair: SitePair;
   #running: FollowProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
-  #mayStop = false;
+  #mayStopSource = false;
   /** Whether the operator confirms that the source has stopped, which skips the takeover's long wait. */
-  #confirms = true;
+  #confirmsStop = true;
   /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
-  #promise = "";
+  #lostSourcePlan = "";
 
   readonly #takeOverLost: FollowCommand = async (parts) => {
     const plan = await planWithLostSource(parts, new StandbyClient(parts));
-    this.#promise = plan.lines.join(" ") || this.#promise;
+    this.#lostSourcePlan = plan.lines.join(" ") || this.#lostSourcePlan;
     await plan.run(parts.log.info);
   };
 
@@ -52,31 +52,32 @@ export class Takeovers {
     await workload.write();
     await workload.grantLongLease();
     workload.changesUsers = false;
-    await this.#mistakeForLost();
-    if (this.#happens("takeoverAborted", OFTEN)) await this.#abort();
-    if (this.#happens("stoppedTooEarly", OFTEN)) await this.#stopTooEarly();
-    if (this.#happens("changedBehindFence", OFTEN)) await this.#changeBehindFence();
-    if (this.#happens("fenceLifted", OFTEN)) await this.#liftFence();
-    if (this.#happens("fenceOutOfSight", 0.2)) await this.#hideFence();
-    await (this.#happens("sourceLost", 0.3) ? this.#loseSource() : this.#complete());
-    await workload.checkMoved();
+    await this.#claimRunningSourceLost();
+    if (this.#drawFault("takeoverAborted", RECOVERABLE_FAULT_CHANCE)) await this.#abort();
+    if (this.#drawFault("stoppedTooEarly", RECOVERABLE_FAULT_CHANCE)) await this.#stopTooEarly();
+    if (this.#drawFault("changedBehindFence", RECOVERABLE_FAULT_CHANCE)) await this.#changeBehindFence();
+    if (this.#drawFault("fenceLifted", RECOVERABLE_FAULT_CHANCE)) await this.#liftFence();
+    if (this.#drawFault("fenceOutOfSight", 0.2)) await this.#liftFenceUnobserved();
+    await (this.#drawFault("sourceLost", 0.3) ? this.#loseSource() : this.#complete());
+    await workload.checkAfterTakeover();
     await workload.checkLeases();
     this.#running?.kill();
-    if (!witness.acceptsLoss && this.#happens("sourceReturned", OFTEN)) await this.#returnSource();
+    if (!witness.acceptsLoss && this.#drawFault("sourceReturned", RECOVERABLE_FAULT_CHANCE))
+      await this.#returnSource();
   }
 
   /** Tries --source-is-lost while the source runs. Agents are stopped first, so the command itself must notice. */
-  async #mistakeForLost(): Promise<void> {
+  async #claimRunningSourceLost(): Promise<void> {
     await this.#pair.endAgents();
     await this.#attempt("takeover", this.#takeOverLost);
-    this.#pair.keepAgent();
+    this.#pair.ensureAgentRunning();
   }
 
   async #abort(): Promise<void> {
     const { source, workload, witness } = this.#pair;
     await this.#begin();
     if (source.environment.random.chance(0.6)) {
-      await this.#insist("the source may be stopped", () => this.#mayStop);
+      await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
       // Stop the agents: they would react to the lifted fence, and so mask an incomplete abort.
       await this.#pair.endAgents();
     }
@@ -86,18 +87,20 @@ export class Takeovers {
     await source.sleep(500);
     await this.#repeat("abort", abort);
     check("Takeover is safe", witness.notes?.sealedMs === 0, () => "the standby is sealed after an abort");
-    this.#pair.keepAgent();
-    await source.require("the source takes writes after an abort", () => workload.putKept());
+    this.#pair.ensureAgentRunning();
+    await source.requireEventually("the source takes writes after an abort", () =>
+      workload.putPermanentKey(),
+    );
   }
 
   /** Stops the source before any fence, when the standby is behind. */
   async #stopTooEarly(): Promise<void> {
     const { source, workload } = this.#pair;
     await this.#pair.endAgents();
-    await workload.putKept();
+    await workload.putPermanentKey();
     for (const machine of source.machines) machine.kill();
     this.#keepRunning();
-    await source.require("the takeover refuses", () => this.#running?.hasEnded === true);
+    await source.requireEventually("the takeover refuses", () => this.#running?.hasEnded === true);
     await this.#startSource();
     await this.#pair.catchUp();
   }
@@ -106,9 +109,12 @@ export class Takeovers {
   async #changeBehindFence(): Promise<void> {
     const { workload, witness } = this.#pair;
     await workload.addLease();
-    await this.#insist("the source may be stopped", () => this.#mayStop);
+    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     await workload.addUser();
-    await this.#insist("the standby has the new user", () => witness.areEqual && this.#mayStop);
+    await this.#runTakeoverUntil(
+      "the standby has the new user",
+      () => witness.areEqual && this.#mayStopSource,
+    );
   }
 
   /** Clears the alarm that fences the source. The takeover or an agent must notice that even before any write. */
@@ -116,7 +122,7 @@ export class Takeovers {
     const { source, standby, workload, witness } = this.#pair;
     await this.#begin();
     await this.#repeat("disarm", async (parts) =>
-      setFence(await connectSource(parts.source, parts.clock), fenceOf(standby.clusterId), false),
+      setFence(await connectSource(parts.source, parts.clock), fenceIdOf(standby.clusterId), false),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
     // A takeover that has just begun raises the fence again.
@@ -130,22 +136,22 @@ export class Takeovers {
   }
 
   /** Lifts the fence, writes and stops the source, all while no command can reach it. The standby must stay closed. */
-  async #hideFence(): Promise<void> {
+  async #liftFenceUnobserved(): Promise<void> {
     const { source, standby, workload } = this.#pair;
-    await this.#insist("the source may be stopped", () => this.#mayStop);
+    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     source.network.unreachable.set(
       FOLLOW_HOST,
       source.machines.map(({ host }) => host),
     );
-    const disarm = request("Maintenance/Alarm", [1, 2], [2, fenceOf(standby.clusterId)], [3, CORRUPT]);
-    await source.require("the source takes a write", async () => {
+    const disarm = request("Maintenance/Alarm", [1, 2], [2, fenceIdOf(standby.clusterId)], [3, CORRUPT]);
+    await source.requireEventually("the source takes a write", async () => {
       await source.call(source.machines[0], disarm);
-      return workload.putKept();
+      return workload.putPermanentKey();
     });
-    await source.sleep(OUT_OF_SIGHT_MS);
+    await source.sleep(UNREACHABLE_MS);
     for (const machine of source.machines) machine.kill();
     source.network.unreachable.clear();
-    await source.require("the takeover ends", () => this.#running?.hasEnded === true);
+    await source.requireEventually("the takeover ends", () => this.#running?.hasEnded === true);
     await this.#startSource();
     await this.#pair.catchUp();
   }
@@ -153,19 +159,19 @@ export class Takeovers {
   /** Restarts all source members as a supervisor would. The takeover must not mistake that for their final stop. */
   async #restartSource(): Promise<void> {
     const { source, workload, witness } = this.#pair;
-    this.#confirms = false;
+    this.#confirmsStop = false;
     for (const machine of source.machines) machine.kill();
     await source.sleep(source.environment.random.pick(RESTART_MS));
     await this.#startSource();
     await workload.renew();
     check("Takeover is safe", !witness.isOpen, () => "a restart of the source counts as its stop");
-    await this.#insist("the source may be stopped", () => this.#mayStop);
+    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
   }
 
   async #startSource(): Promise<void> {
     const { source } = this.#pair;
     for (const machine of source.machines) machine.start();
-    for (const machine of source.machines) await source.adopt(machine);
+    for (const machine of source.machines) await source.adoptClusterOf(machine);
   }
 
   /** Starts the source after the takeover. No command may lift its fence, bring its data back, or overlook it. */
@@ -178,58 +184,60 @@ export class Takeovers {
         !(await this.#attempt(name, command)),
         () => `the ${name} succeeds after the takeover`,
       );
-    check("Takeover is safe", !(await workload.putKept()), () => "both clusters take writes");
+    check("Takeover is safe", !(await workload.putPermanentKey()), () => "both clusters take writes");
   }
 
   async #complete(): Promise<void> {
     const { source, standby, witness } = this.#pair;
     const { random } = source.environment;
     await this.#begin();
-    await this.#insist("the source may be stopped", () => this.#mayStop);
-    if (this.#happens("sourceRestarted")) await this.#restartSource();
+    await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
+    if (this.#drawFault("sourceRestarted")) await this.#restartSource();
     // The operator may take a member that is only cut off for stopped.
-    this.#confirms = random.chance(0.9);
-    const hidden = this.#happens("stopOnlySeeming", OFTEN) ? random.pick(source.machines) : null;
+    this.#confirmsStop = random.chance(0.9);
+    const hidden = this.#drawFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
+      ? random.pick(source.machines)
+      : null;
     if (hidden !== null) source.cutOff.add(hidden.host);
     for (const machine of random.shuffle(source.machines).filter((each) => each !== hidden)) {
       await (random.chance(0.5) ? machine.stop() : machine.kill());
       await source.sleep(random.skewed(1, 500));
     }
-    if (this.#happens("takeoverKilled")) this.#running?.kill();
+    if (this.#drawFault("takeoverKilled")) this.#running?.kill();
     if (random.chance(0.3)) {
       const machine = random.pick(standby.machines);
       machine.losePower();
       machine.start();
     }
     const endMs = source.clock.nowMs() + (hidden === null ? 0 : 6000);
-    await this.#insist("the last member is stopped", () => source.clock.nowMs() >= endMs);
+    await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.cutOff.clear();
     // A takeover waits for restarts before it refuses a source that was out of sight. The next one waits again.
     const first = this.#running;
-    if (hidden !== null && !this.#confirms)
-      await this.#insist("the takeover ends", () => witness.isOpen || this.#running !== first);
-    await this.#insist("the standby opens", () => witness.isOpen);
+    if (hidden !== null && !this.#confirmsStop)
+      await this.#runTakeoverUntil("the takeover ends", () => witness.isOpen || this.#running !== first);
+    await this.#runTakeoverUntil("the standby opens", () => witness.isOpen);
   }
 
   async #loseSource(): Promise<void> {
     const { source, witness, workload } = this.#pair;
     this.#running?.kill();
     await this.#pair.catchUp();
-    const kept = [...workload.kept];
+    const kept = [...workload.permanentKeys];
     const { random } = source.environment;
     if (random.chance(0.5)) await this.#pair.endAgents();
     await workload.write();
     for (const machine of source.machines) machine.losePower();
-    [witness.acceptsLoss, workload.kept] = [true, kept];
-    if (random.chance(0.5)) this.#pair.keepAgent();
+    [witness.acceptsLoss, workload.permanentKeys] = [true, kept];
+    if (random.chance(0.5)) this.#pair.ensureAgentRunning();
     await this.#repeat("takeover", this.#takeOverLost);
     const [, revision = "", time = ""] =
-      /revision (\d+), with every write up to (\S+Z)/.exec(this.#promise) ?? [];
-    const promised = witness.acknowledged.filter(({ timeMs }) => timeText(timeMs) < time);
+      /revision (\d+), with every write up to (\S+Z)/.exec(this.#lostSourcePlan) ?? [];
+    const promised = witness.acknowledged.filter(({ timeMs }) => isoTimeText(timeMs) < time);
     const needed = Math.max(Number.parseInt(revision), ...promised.map((each) => each.revision));
     check("Takeover is safe", needed <= witness.revision, () => {
-      return `the standby had revision ${witness.revision}, but its plan promises ${needed}: ${this.#promise}`;
+      return `the standby had revision ${witness.revision}, but its plan promises ${needed}: ${this.#lostSourcePlan}`;
     });
   }
 
@@ -244,11 +252,11 @@ export class Takeovers {
       .then(() => workload.write())
       .catch(fail);
     await source.sleep(random.int(0, 2000));
-    if (this.#happens("takeoverKilled")) this.#running?.kill();
+    if (this.#drawFault("takeoverKilled")) this.#running?.kill();
   }
 
-  #insist(what: string, holds: () => boolean): Promise<void> {
-    return this.#pair.standby.require(what, () => {
+  #runTakeoverUntil(what: string, holds: () => boolean): Promise<void> {
+    return this.#pair.standby.requireEventually(what, () => {
       this.#keepRunning();
       return holds();
     });
@@ -256,15 +264,15 @@ export class Takeovers {
 
   #keepRunning(): void {
     if (this.#running?.hasEnded === false) return;
-    this.#mayStop = false;
+    this.#mayStopSource = false;
     this.#running = this.#pair.start("takeover", async (parts) => {
       using takeover = new Takeover(parts, new StandbyClient(parts), []);
       const plan = await takeover.plan();
       await plan.run(
         (line) => {
           parts.log.info(line);
-          if (line.includes("Stop every member")) this.#mayStop = true;
-          if (line.includes("must keep running")) this.#mayStop = false;
+          if (line.includes("Stop every member")) this.#mayStopSource = true;
+          if (line.includes("must keep running")) this.#mayStopSource = false;
         },
         () => this.#confirmStop(),
       );
@@ -273,27 +281,27 @@ export class Takeovers {
 
   #confirmStop(): Promise<boolean> {
     const { source } = this.#pair;
-    const isDown = ({ host, address }: Machine): boolean =>
+    const isDown = ({ host, address }: SimMachine): boolean =>
       source.cutOff.has(host) || !source.network.ports.has(address);
-    return source.until(() => this.#confirms && source.machines.every(isDown));
+    return source.until(() => this.#confirmsStop && source.machines.every(isDown));
   }
 
   /** Runs a command once, and resolves to whether it has succeeded. */
   async #attempt(name: string, command: FollowCommand): Promise<boolean> {
     const attempt = this.#pair.start(name, command);
-    await this.#pair.standby.require(`the ${name} ends`, () => attempt.hasEnded);
+    await this.#pair.standby.requireEventually(`the ${name} ends`, () => attempt.hasEnded);
     return attempt.hasSucceeded;
   }
 
   #repeat(name: string, command: FollowCommand): Promise<void> {
     let attempt = this.#pair.start(name, command);
-    return this.#pair.standby.require(`the ${name} succeeds`, () => {
+    return this.#pair.standby.requireEventually(`the ${name} succeeds`, () => {
       if (attempt.hasEnded && !attempt.hasSucceeded) attempt = this.#pair.start(name, command);
       return attempt.hasSucceeded;
     });
   }
 
-  #happens(kind: TakeoverFault, probability: number = 0.4): boolean {
+  #drawFault(kind: TakeoverFault, probability: number = 0.4): boolean {
     const { source } = this.#pair;
     const { random, settings, faults } = source.environment;
     if (!settings.lifecycle?.includes(kind) || !random.chance(probability)) return false;

@@ -3,12 +3,12 @@ import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
-import { codecOf } from "../../net/wire/definition.ts";
+import { FULL_KEY_RANGE } from "../../engine/kv/store/revision-store.ts";
+import { raftCodecOf } from "../../net/wire/definition.ts";
 import type { StandbyNotes } from "../../net/wire/wire.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
-import type { Machine } from "../lifecycle/machine.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 
 const HASH_EVERY_ENTRIES = 8;
@@ -18,9 +18,9 @@ type Version = Pick<
   "key" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
 >;
 
-export class Witness {
+export class StandbyChecker {
   /** The state machine of each machine's latest process. */
-  readonly states: Map<Machine, KvStateMachine> = new Map();
+  readonly states: Map<SimMachine, KvStateMachine> = new Map();
   /** The standby's latest notes: the replication progress that it stores. */
   notes: StandbyNotes | null = null;
   loads = 0;
@@ -38,9 +38,9 @@ export class Witness {
   readonly #source: Site;
   readonly #standby: Site;
   /** The keys at every revision of every history of the source. */
-  readonly #past = new Set([textOf(1, [])]);
+  readonly #sourceKeyStates = new Set([textOf(1, [])]);
   /** Each state of keys, leases and users that the source has had while fenced. */
-  readonly #fenced = new Set<string>();
+  readonly #fencedStates = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
   readonly #leases = new Set<string>();
   /** The source's first auth revision for each state of its keys. `#usersUntil` has the last one for each state of its users. */
@@ -54,8 +54,8 @@ export class Witness {
 
   constructor(source: Site, standby: Site) {
     [this.#source, this.#standby] = [source, standby];
-    this.#observe(source, (state) => this.#remember(state));
-    this.#observe(standby, (state, host) => this.#judge(state, host));
+    this.#observe(source, (state) => this.#recordSourceState(state));
+    this.#observe(standby, (state, host) => this.#checkStandbyState(state, host));
   }
 
   /** Whether all members of both sides have the same keys, leases and users. */
@@ -69,7 +69,11 @@ export class Witness {
   }
 
   #checkKeys(host: string, keys: string): void {
-    check("Standby is true", this.#past.has(keys), () => `the source never had the keys of ${host}: ${keys}`);
+    check(
+      "Standby is true",
+      this.#sourceKeyStates.has(keys),
+      () => `the source never had the keys of ${host}: ${keys}`,
+    );
   }
 
   #observe({ machines, environment }: Site, applied: (state: KvStateMachine, host: string) => void): void {
@@ -93,17 +97,18 @@ export class Witness {
     }
   }
 
-  #remember(state: KvStateMachine): void {
+  #recordSourceState(state: KvStateMachine): void {
     const [keys, users, { revision }] = [keysOf(state), usersOf(state), state.auth];
-    this.#past.add(keys);
+    this.#sourceKeyStates.add(keys);
     this.#keysSince.set(keys, Math.min(revision, this.#keysSince.get(keys) ?? Infinity));
     this.#usersUntil.set(users, Math.max(revision, this.#usersUntil.get(users) ?? 0));
     for (const { id, ttlSeconds } of state.store.leases.all()) this.#leases.add(`${id}:${ttlSeconds}`);
     this.#highestRevision = Math.max(this.#highestRevision, state.revision);
-    if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT)) this.#fenced.add(contentOf(state));
+    if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT))
+      this.#fencedStates.add(contentOf(state));
   }
 
-  #judge(state: KvStateMachine, host: string): void {
+  #checkStandbyState(state: KvStateMachine, host: string): void {
     const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
     if (standby === null) return;
     if (index % HASH_EVERY_ENTRIES === 0) {
@@ -121,9 +126,9 @@ export class Witness {
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
     this.#last = { index, step, content };
     [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
-    const notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
-    this.#judgeNotes(notes, state.revision, content);
-    if (!standby.isOpen && standby.loads > 0) this.#judgeUsers(state, notes);
+    const notes = raftCodecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
+    this.#checkNotes(notes, state.revision, content);
+    if (!standby.isOpen && standby.loads > 0) this.#checkUsers(state, notes);
     this.notes = notes;
     const lost = this.onlyCopies.filter((key) => state.store.get(key) === null);
     check(
@@ -131,12 +136,12 @@ export class Witness {
       lost.length === 0,
       () => `the standby gives up ${lost.join()} without --reload`,
     );
-    this.#judgeLeases(state);
-    if (standby.isOpen) this.#judgeOpening(state.revision, content);
+    this.#checkLeases(state);
+    if (standby.isOpen) this.#checkTakeover(state.revision, content);
     else this.revision = state.revision;
   }
 
-  #judgeUsers(state: KvStateMachine, notes: StandbyNotes): void {
+  #checkUsers(state: KvStateMachine, notes: StandbyNotes): void {
     if (notes.awaitsUsers || notes.hasFrozenUsers) return;
     // Skip after a broken connection: the agent copies its last revisions without checking the source's users.
     if (notes.sessionFault !== "") return;
@@ -146,7 +151,7 @@ export class Witness {
     check("Rights", isCurrent, () => `the standby serves revision ${state.revision} with the older ${users}`);
   }
 
-  #judgeLeases({ store }: KvStateMachine): void {
+  #checkLeases({ store }: KvStateMachine): void {
     const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
     for (const [id, ttl] of ttls) {
       const isTrue = ttl === PLACEHOLDER_TTL_SECONDS || this.#leases.has(`${id}:${ttl}`);
@@ -156,7 +161,7 @@ export class Witness {
   }
 
   /** Checks the progress that the standby reports. Operators and takeovers rely on it once the source is gone. */
-  #judgeNotes(
+  #checkNotes(
     { differentRevision, currentMs, sealedMs }: StandbyNotes,
     revision: number,
     content: string,
@@ -167,12 +172,12 @@ export class Witness {
       return `the standby reports every write up to ${currentMs}, but lacks ${JSON.stringify(missing)}`;
     });
     const isNewSeal = sealedMs > (this.notes?.sealedMs ?? 0);
-    check("Takeover is safe", !isNewSeal || this.#fenced.has(content), () => {
+    check("Takeover is safe", !isNewSeal || this.#fencedStates.has(content), () => {
       return `the standby is sealed with what the source never had behind its fence:\n${content}`;
     });
   }
 
-  #judgeOpening(revision: number, content: string): void {
+  #checkTakeover(revision: number, content: string): void {
     check("Takeover is safe", !this.acceptsLoss || revision > this.#highestRevision, () => {
       return `the standby opens at revision ${revision}, which the lost source has used`;
     });
@@ -213,7 +218,7 @@ function usersOf({ auth }: KvStateMachine): string {
 function keysOf({ store, revision }: KvStateMachine): string {
   return textOf(
     revision,
-    [...store.versionsAt(ALL_KEYS, revision)].filter((each) => each !== null),
+    [...store.versionsAt(FULL_KEY_RANGE, revision)].filter((each) => each !== null),
   );
 }
 

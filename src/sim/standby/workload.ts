@@ -3,22 +3,22 @@ import { crc32 } from "node:zlib";
 import { defined } from "../../base/assert.ts";
 import type { Field } from "../../base/protobuf/message-writer.ts";
 import { check } from "../checks/violation.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
+import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import type { Site } from "../lifecycle/site.ts";
 import {
-  compact,
-  grant,
+  compactionRequest,
+  leaseGrantRequest,
   headerOf,
-  keepAlive,
+  leaseKeepAliveRequest,
   keyValueOf,
-  nested,
+  nestedField,
   request,
-  revoke,
-  secondsOf,
-  type EtcdRequest,
+  leaseRevokeRequest,
+  leaseTtlOf,
+  type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { Witness } from "./witness.ts";
+import type { StandbyChecker } from "./witness.ts";
 
 const EVERY_KEY: readonly Field[] = [
   [1, "\0"],
@@ -28,20 +28,20 @@ const SERIALIZABLE: Field = [7, 1];
 /** The id of a lease whose TTL outlasts the run. */
 const LONG_LEASE = 99n;
 
-export class Workload {
+export class StandbyWorkload {
   /** The acknowledged keys that nothing deletes. */
-  kept: string[] = [];
+  permanentKeys: string[] = [];
   /** Whether the workload changes users. It stops during a takeover, as the takeover asks of the operator. */
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
-  readonly #witness: Witness;
-  readonly #outcomes: Outcomes;
+  readonly #witness: StandbyChecker;
+  readonly #outcomes: OutcomeCounts;
   #serial = 0;
   /** The revision of the last acknowledged change. */
   #revision = 1;
 
-  constructor(source: Site, standby: Site, witness: Witness, outcomes: Outcomes) {
+  constructor(source: Site, standby: Site, witness: StandbyChecker, outcomes: OutcomeCounts) {
     this.#witness = witness;
     [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
   }
@@ -50,48 +50,48 @@ export class Workload {
     const { random } = this.#source.environment;
     const calls: Promise<boolean>[] = [];
     for (let left = random.int(3, 12); left > 0; left--) {
-      calls.push(random.chance(0.1) ? this.putKept() : this.#send(this.#randomChange()));
+      calls.push(random.chance(0.1) ? this.putPermanentKey() : this.#send(this.#randomChange()));
       await this.#source.sleep(random.skewed(2, 150));
     }
     await Promise.all(calls);
   }
 
-  async putKept(): Promise<boolean> {
+  async putPermanentKey(): Promise<boolean> {
     const key = `kept${(this.#serial += 1)}`;
     const isDone = await this.#send(request("KV/Put", [1, key], [2, key]));
-    if (isDone) this.kept.push(key);
+    if (isDone) this.permanentKeys.push(key);
     return isDone;
   }
 
   /** Adds a user, which makes no revision. A fence does not prevent it. */
   addUser(): Promise<boolean> {
-    return this.#send(request("Auth/UserAdd", [1, `late${(this.#serial += 1)}`], nested(3, [1, 1])));
+    return this.#send(request("Auth/UserAdd", [1, `late${(this.#serial += 1)}`], nestedField(3, [1, 1])));
   }
 
   /** Grants a lease without keys, which no watch shows. */
   addLease(): Promise<boolean> {
-    return this.#send(grant(BigInt(100 + (this.#serial += 1)), 600));
+    return this.#send(leaseGrantRequest(BigInt(100 + (this.#serial += 1)), 600));
   }
 
   /** Overwrites one key until the source has this revision. */
   advanceTo(revision: number): Promise<void> {
     const put = (): Promise<boolean> =>
       this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#serial += 1)}`]));
-    return this.#source.require(`the source has revision ${revision}`, async () => {
+    return this.#source.requireEventually(`the source has revision ${revision}`, async () => {
       while (await put()) if (this.#revision >= revision) return true;
       return false;
     });
   }
 
   grantLongLease(): Promise<boolean> {
-    return this.#send(grant(LONG_LEASE, 3600));
+    return this.#send(leaseGrantRequest(LONG_LEASE, 3600));
   }
 
   /** Renews the long lease at the source, which no fence prevents. Rejects with Violation. */
   async renew(): Promise<void> {
     const { isOpen } = this.#witness;
-    const answer = await this.#source.call(this.#source.machines[0], keepAlive(LONG_LEASE));
-    const isRenewed = typeof answer !== "string" && secondsOf(answer) > 0;
+    const answer = await this.#source.call(this.#source.machines[0], leaseKeepAliveRequest(LONG_LEASE));
+    const isRenewed = typeof answer !== "string" && leaseTtlOf(answer) > 0;
     check("Leases", !(isOpen && isRenewed), () => "the source renews a lease after the standby has opened");
   }
 
@@ -100,7 +100,7 @@ export class Workload {
     const site = this.#standby;
     const { atMs, ttls } = defined(this.#witness.opening, "the standby has opened");
     for (const [id, ttl] of ttls) {
-      await site.require(`the TTL of lease ${id} is known`, async () => {
+      await site.requireEventually(`the TTL of lease ${id} is known`, async () => {
         const answer = await site.call(site.machines[0], request("Lease/LeaseTimeToLive", [1, id]));
         if (typeof answer === "string") return false;
         const left = Number(BigInt.asIntN(64, answer.bigInteger(3)));
@@ -115,7 +115,7 @@ export class Workload {
   }
 
   compact(): Promise<boolean> {
-    return this.#send(compact(this.#revision));
+    return this.#send(compactionRequest(this.#revision));
   }
 
   /** Checks, until the takeover, that the standby serves correct serializable reads and refuses other calls. */
@@ -128,7 +128,11 @@ export class Workload {
       const state = witness.states.get(machine);
       if (state === undefined || state.clusterInfo.standby === null) continue;
       const past = random.pick([0, random.int(1, state.revision)]);
-      const forbidden = random.pick([this.#randomChange(), keepAlive(1n), request("KV/Range", ...EVERY_KEY)]);
+      const forbidden = random.pick([
+        this.#randomChange(),
+        leaseKeepAliveRequest(1n),
+        request("KV/Range", ...EVERY_KEY),
+      ]);
       const read = await site.call(machine, request("KV/Range", ...EVERY_KEY, [4, past], SERIALIZABLE));
       if (witness.isOpen) return;
       if (typeof read !== "string") {
@@ -148,25 +152,25 @@ export class Workload {
   }
 
   /** Rejects with Violation unless every member of the former standby takes writes, and has the kept keys. */
-  async checkMoved(): Promise<void> {
+  async checkAfterTakeover(): Promise<void> {
     const site = this.#standby;
     for (const machine of site.machines) {
-      await site.require(`${machine.host} serves clients`, async () => {
+      await site.requireEventually(`${machine.host} serves clients`, async () => {
         const put = await site.call(machine, request("KV/Put", [1, "moved"]));
         const read = await site.call(machine, request("KV/Range", ...EVERY_KEY));
         if (typeof put === "string" || typeof read === "string") return false;
         const values = new Set(read.messages(2).map((pair) => keyValueOf(pair).value));
-        const lost = this.kept.filter((key) => !values.has(key));
+        const lost = this.permanentKeys.filter((key) => !values.has(key));
         check("Takeover is safe", lost.length === 0, () => `${machine.host} lacks ${lost.join(", ")}`);
         return true;
       });
     }
   }
 
-  async #send(change: EtcdRequest): Promise<boolean> {
+  async #send(change: SimEtcdRequest): Promise<boolean> {
     const site = this.#source;
     const answer = await site.call(site.environment.random.pick(site.machines), change);
-    const isDone = site.isGenuine(answer);
+    const isDone = site.isFromRealCluster(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
     if (!isDone) return false;
     this.#revision = headerOf(answer).revision;
@@ -178,7 +182,7 @@ export class Workload {
   }
 
   /** Returns a random write. Each value is unique, so two histories have no put in common after they diverge. */
-  #randomChange(): EtcdRequest {
+  #randomChange(): SimEtcdRequest {
     const { random } = this.#source.environment;
     const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];
     const value = `value${(this.#serial += 1)}`.padEnd(random.skewed(1, 100), ".");
@@ -189,20 +193,20 @@ export class Workload {
     if (this.changesUsers && random.chance(0.08)) {
       const name: Field = [1, `user${random.int(1, 2)}`];
       return random.pick([
-        request("Auth/UserAdd", name, nested(3, [1, 1])),
+        request("Auth/UserAdd", name, nestedField(3, [1, 1])),
         request("Auth/UserDelete", name),
       ]);
     }
-    if (random.chance(0.04)) return revoke(lease);
+    if (random.chance(0.04)) return leaseRevokeRequest(lease);
     return random.pick([
       request("KV/Put", ...pairAt(0)),
       request("KV/Put", ...pairAt(1), [3, lease]),
       request(
         "KV/Txn",
-        ...random.shuffle([0, 1, 2]).map((offset) => nested(2, nested(2, ...pairAt(offset)))),
+        ...random.shuffle([0, 1, 2]).map((offset) => nestedField(2, nestedField(2, ...pairAt(offset)))),
       ),
       request("KV/DeleteRange", [1, `hot${number}`], [2, `hot${number + 2}`]),
-      grant(lease, random.pick([2, 5, 600])),
+      leaseGrantRequest(lease, random.pick([2, 5, 600])),
     ]);
   }
 }

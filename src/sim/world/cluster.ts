@@ -1,7 +1,7 @@
 import { initialConfiguration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { Checks } from "../checks/checks.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { firstVersionOf } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
@@ -9,7 +9,7 @@ import { serverAt } from "./file-recovery.ts";
 import { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** The simulated cluster, as clients, operators and faults use it. */
-export interface SimCluster extends Environment {
+export interface SimCluster extends SimEnvironment {
   readonly network: SimNetwork;
   /** All servers, indexed by id: the initial members, then the spares. */
   readonly servers: readonly [SimServer, ...SimServer[]];
@@ -20,7 +20,7 @@ export interface SimCluster extends Environment {
 }
 
 /** Creates the network and the servers. The members of the new cluster have their files; no server runs yet. */
-export function createCluster(environment: Environment, hooks: ServerHooks): SimCluster {
+export function createCluster(environment: SimEnvironment, hooks: ServerHooks): SimCluster {
   const { timeline, settings, random, faults } = environment;
   const members = initialConfiguration(range(settings.servers));
   const { retryWindow, leaseSpeed } = settings;

@@ -2,11 +2,11 @@ import {
   buffersOf,
   type AppendFile,
   type FileSystem,
-  type Lock,
+  type FileLock,
   type ReadFile,
   type FileStamp,
 } from "../../engine/storage/fs/file-system.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
 import { MemoryDisk, type FaultPlan, type FileOperation } from "./memory-file-system.ts";
 import type { SimProcess } from "./process.ts";
@@ -23,7 +23,7 @@ export interface DiskHooks {
 
 /** The disk of one server. It survives the server's processes, loses unsynced data with the power, and can fill up. */
 export class SimDisk {
-  readonly #environment: Pick<Environment, "random" | "faults">;
+  readonly #environment: Pick<SimEnvironment, "random" | "faults">;
   readonly #hooks: DiskHooks;
   #disk: MemoryDisk;
   /**
@@ -39,7 +39,11 @@ export class SimDisk {
   readUs = 0;
   settings: DiskSettings;
 
-  constructor(environment: Pick<Environment, "random" | "faults">, settings: DiskSettings, hooks: DiskHooks) {
+  constructor(
+    environment: Pick<SimEnvironment, "random" | "faults">,
+    settings: DiskSettings,
+    hooks: DiskHooks,
+  ) {
     this.#environment = environment;
     this.settings = settings;
     this.#hooks = hooks;
@@ -254,7 +258,7 @@ export class DelayedFileSystem implements FileSystem {
   syncDirectory(path: string): Promise<void> {
     return this.#delayed(() => this.#sync(path, () => this.#inner.syncDirectory(path)));
   }
-  lock(path: string): Promise<Lock | null> {
+  lock(path: string): Promise<FileLock | null> {
     return this.#delayed(() => this.#inner.lock(path));
   }
 

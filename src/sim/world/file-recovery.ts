@@ -25,7 +25,7 @@ import { SimProcess } from "./process.ts";
 import type { RpcNetwork } from "./rpc/rpc-network.ts";
 import { PORT, simulatedOptions } from "./rpc/system.ts";
 import { CLUSTER_ID } from "./server-files.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
 const CONFIG = defaultConfig();
 
@@ -56,7 +56,7 @@ export class FileRecovery {
   }
 
   /** Opens the RPC port through which this server helps other servers to join, rebuild or rejoin. */
-  serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: Identity): void {
+  serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: ServerIdentity): void {
     const { addresses, authenticator, fs, files, system } = this.#newServer(clock);
     const context = {
       node,

@@ -5,11 +5,11 @@
  */
 import type { ConnectionEnd } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The share of cut links that reject connections. */
-const REJECTING = 0.5;
+const REJECT_CHANCE = 0.5;
 const CONNECT_TIMEOUT_US = 1_000_000;
 
 interface Links {
@@ -18,28 +18,28 @@ interface Links {
   readonly latencyUs: () => number;
 }
 
-interface Held {
+interface IdleConnection {
   readonly from: MemberId;
   readonly to: MemberId;
   readonly end: (end: ConnectionEnd, delayUs: number) => void;
 }
 
 export class HeldConnections {
-  readonly #environment: Pick<Environment, "timeline" | "random">;
+  readonly #environment: Pick<SimEnvironment, "timeline" | "random">;
   readonly #links: Links;
-  readonly #established = new Set<Held>();
+  readonly #established = new Set<IdleConnection>();
   readonly #withoutPower = new Set<MemberId>();
   /** The cut links that actively reject connections, as "from>to". */
   readonly #rejecting = new Set<string>();
 
-  constructor(environment: Pick<Environment, "timeline" | "random">, links: Links) {
+  constructor(environment: Pick<SimEnvironment, "timeline" | "random">, links: Links) {
     this.#environment = environment;
     this.#links = links;
   }
 
   open(from: MemberId, process: SimProcess, to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
     let isCancelled = false;
-    const held: Held = {
+    const held: IdleConnection = {
       from,
       to,
       end: (end, delayUs) => {
@@ -50,7 +50,7 @@ export class HeldConnections {
       },
     };
     if (this.#rejecting.has(`${from}>${to}`)) held.end("refused", this.#links.latencyUs());
-    else if (!this.#answers(held)) held.end("failed", CONNECT_TIMEOUT_US);
+    else if (!this.#isReachable(held)) held.end("failed", CONNECT_TIMEOUT_US);
     else if (this.#links.isRunning(to)) this.#established.add(held);
     else held.end("refused", this.#links.latencyUs());
     return () => {
@@ -62,14 +62,14 @@ export class HeldConnections {
   /** A machine that has booted resets the connections from before its loss of power. */
   processStarted(id: MemberId): void {
     this.#withoutPower.delete(id);
-    this.#close((held) => held.to === id && this.#answers(held));
+    this.#close((held) => held.to === id && this.#isReachable(held));
   }
 
   processEnded(id: MemberId): void {
     for (const held of this.#established) if (held.from === id) this.#established.delete(held);
     // Close in a later event: if `powerLost` follows at once, the peers must see no close.
     this.#environment.timeline.schedule(0, () =>
-      this.#close((held) => held.to === id && this.#answers(held)),
+      this.#close((held) => held.to === id && this.#isReachable(held)),
     );
   }
 
@@ -78,7 +78,7 @@ export class HeldConnections {
   }
 
   cut(from: MemberId, to: MemberId): void {
-    if (!this.#environment.random.chance(REJECTING)) return;
+    if (!this.#environment.random.chance(REJECT_CHANCE)) return;
     this.#rejecting.add(`${from}>${to}`);
     this.#close((held) => held.from === from && held.to === to);
   }
@@ -87,11 +87,11 @@ export class HeldConnections {
     this.#rejecting.clear();
   }
 
-  #answers({ from, to }: Held): boolean {
+  #isReachable({ from, to }: IdleConnection): boolean {
     return !this.#withoutPower.has(to) && this.#links.connects(from, to) && this.#links.connects(to, from);
   }
 
-  #close(isAffected: (held: Held) => boolean): void {
+  #close(isAffected: (held: IdleConnection) => boolean): void {
     for (const held of this.#established) if (isAffected(held)) held.end("closed", this.#links.latencyUs());
   }
 }

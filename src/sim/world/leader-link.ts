@@ -7,16 +7,16 @@ import type {
   LeaderLink,
   LeaderRequest,
   LeaderReply,
-  Silence,
+  NoReplyCause,
 } from "../../routing/leader-link.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import type { SimNetwork } from "./network.ts";
 import type { SimProcess } from "./process.ts";
 
 /** The timeout of a forwarded request. It is far below the real one, because this network does not retransmit as TCP does. */
 export const LINK_TIMEOUT_MS = 500;
 
-type LinkParts = Pick<Environment, "record" | "fail"> & { readonly network: SimNetwork };
+type LinkParts = Pick<SimEnvironment, "record" | "fail"> & { readonly network: SimNetwork };
 
 /** Passes a message to the leader's handler. `mayRepeat`: the reply stays true if a duplicate is delivered later. */
 type Delivery<R> = (forwardHandler: ForwardHandler, reply: (reply: R, mayRepeat: boolean) => void) => void;
@@ -33,7 +33,7 @@ export class SimLink implements LeaderLink {
     this.#parts = parts;
   }
 
-  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | NoReplyCause) => void): void {
     const writes = request.commands.length;
     this.#record("forwards", { to, writes });
     this.#call(to, settle, (forwardHandler, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
@@ -41,7 +41,7 @@ export class SimLink implements LeaderLink {
     });
   }
 
-  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | NoReplyCause) => void): void {
     this.#record("asks the leader", { to, topic: request.topic });
     this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
       forwardHandler
@@ -54,12 +54,12 @@ export class SimLink implements LeaderLink {
 
   #call<R extends ForwardReply | LeaderReply>(
     to: MemberId,
-    settle: (reply: R | Silence) => void,
+    settle: (reply: R | NoReplyCause) => void,
     deliver: Delivery<R>,
   ): void {
     const { network } = this.#parts;
     let isSettled = false;
-    const settleOnce = (reply: R | Silence): void => {
+    const settleOnce = (reply: R | NoReplyCause): void => {
       if (isSettled) return;
       isSettled = true;
       timeout.cancel();
@@ -68,7 +68,7 @@ export class SimLink implements LeaderLink {
     };
     const timeout = this.#process.setTimer(LINK_TIMEOUT_MS, () => settleOnce("lost"));
     if (!network.acceptsCalls(to)) return;
-    const sendBack = (reply: R | Silence): void => {
+    const sendBack = (reply: R | NoReplyCause): void => {
       network.send(to, this.#from, null, () => this.#process.input(0, () => settleOnce(reply)));
     };
     const atHandler = (reply: Parameters<Delivery<R>>[1]): boolean => {

@@ -14,7 +14,7 @@ import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
 import type { FileStamp } from "../../engine/storage/fs/file-system.ts";
 
 /** One change that was not durable at a power loss. */
-type Unsynced =
+type UnsyncedChange =
   /** A name was created, replaced or removed. */
   | { readonly kind: "name"; readonly path: string }
   /** Bytes in a sector of a file changed. */
@@ -23,7 +23,7 @@ type Unsynced =
   | { readonly kind: "length"; readonly path: string };
 
 /** Decides whether an unsynced change survives. The changes come in a fixed order. */
-export type Keep = (unsynced: Unsynced) => boolean;
+export type SurvivesCrash = (unsynced: UnsyncedChange) => boolean;
 
 export type MemoryNode = MemoryFile | MemoryDirectory;
 
@@ -56,7 +56,7 @@ export class MemoryFile {
   }
 
   append(data: Uint8Array): void {
-    this.#cached = grown(this.#cached, this.#size + data.length);
+    this.#cached = withCapacity(this.#cached, this.#size + data.length);
     this.#cached.set(data, this.#size);
     this.#size += data.length;
   }
@@ -71,7 +71,7 @@ export class MemoryFile {
 
   truncate(size: number): void {
     if (size === this.#size) return;
-    this.#cached = grown(this.#cached.slice(0, Math.min(size, this.#size)), size);
+    this.#cached = withCapacity(this.#cached.slice(0, Math.min(size, this.#size)), size);
     this.#size = size;
     this.#dirtyFrom = Math.min(this.#dirtyFrom, size);
   }
@@ -98,9 +98,9 @@ export class MemoryFile {
   }
 
   /** Loses power. `path` is the name of the file for `keep`. */
-  crash(path: string, keep: Keep): void {
+  crash(path: string, keep: SurvivesCrash): void {
     if (!this.isDirty) return;
-    const bytes = grown(this.#durable.slice(0, this.#durableSize), this.#size);
+    const bytes = withCapacity(this.#durable.slice(0, this.#durableSize), this.#size);
     let unbroken = this.#dirtyFrom;
     for (let from = this.#dirtyFrom; from < this.#size;) {
       const sector = Math.floor(from / SECTOR_BYTES);
@@ -187,7 +187,7 @@ export class MemoryDirectory {
   }
 
   /** Loses power, together with everything in the directory. */
-  crash(path: string, keep: Keep): void {
+  crash(path: string, keep: SurvivesCrash): void {
     const names = new Set([...this.#durable.keys(), ...this.#cached.keys()]);
     for (const name of [...names].toSorted()) {
       const cached = this.#cached.get(name);
@@ -202,7 +202,7 @@ export class MemoryDirectory {
 }
 
 /** Returns the bytes in an array of at least `size`, filled up with zeros. */
-function grown(bytes: Uint8Array<ArrayBuffer>, size: number): Uint8Array<ArrayBuffer> {
+function withCapacity(bytes: Uint8Array<ArrayBuffer>, size: number): Uint8Array<ArrayBuffer> {
   if (bytes.length >= size) return bytes;
   const larger = new Uint8Array(Math.max(size, bytes.length * 2));
   larger.set(bytes);

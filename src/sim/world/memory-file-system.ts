@@ -16,11 +16,11 @@ import {
   VanishedFileError,
   type AppendFile,
   type FileSystem,
-  type Lock,
+  type FileLock,
   type ReadFile,
   type FileStamp,
 } from "../../engine/storage/fs/file-system.ts";
-import { MemoryDirectory, MemoryFile, type Keep, type MemoryNode } from "./memory-disk.ts";
+import { MemoryDirectory, MemoryFile, type SurvivesCrash, type MemoryNode } from "./memory-disk.ts";
 
 /** One call of the file system. For a rename, `path` is the old name. */
 export interface FileOperation {
@@ -86,7 +86,7 @@ export class MemoryDisk {
   }
 
   /** Loses power: kills every process and drops the unsynced changes that `keep` does not choose. */
-  crash(keep: Keep = () => false): void {
+  crash(keep: SurvivesCrash = () => false): void {
     this.killAll();
     this.#root.crash("", keep);
     this.boots += 1;
@@ -323,7 +323,7 @@ export class MemoryFileSystem implements FileSystem {
     };
   }
 
-  async lock(path: string): Promise<Lock | null> {
+  async lock(path: string): Promise<FileLock | null> {
     return this.#run("lock", path, () => {
       this.#fileAt(path);
       if (this.#locks.has(path)) return null;

@@ -3,7 +3,7 @@ import type { Transport } from "../../engine/node/transport.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import { entryByteLength, type Member, type MemberId } from "../../engine/raft/entry.ts";
 import type { ForwardHandler } from "../../routing/forward-handler.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import { HeldConnections } from "./held-connections.ts";
 import type { SimProcess } from "./process.ts";
@@ -21,7 +21,7 @@ const LAST_CHUNK_TIMEOUT_MS = 2000;
 const LATE_MAX_US = 1_000_000;
 
 /** A running server, as the network sees it. */
-export interface Endpoint {
+export interface PeerEndpoint {
   readonly process: SimProcess;
   readonly forwardHandler?: ForwardHandler | undefined;
   /** Handles a request. It replies at most once; null: it refuses the request. */
@@ -30,8 +30,8 @@ export interface Endpoint {
 
 /** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
 export class SimNetwork {
-  readonly #environment: Pick<Environment, "timeline" | "random" | "faults" | "record">;
-  readonly endpointOf: (id: MemberId) => Endpoint | null;
+  readonly #environment: Pick<SimEnvironment, "timeline" | "random" | "faults" | "record">;
+  readonly endpointOf: (id: MemberId) => PeerEndpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
   /** Servers that accept no connections. Their own calls are answered. */
@@ -45,17 +45,17 @@ export class SimNetwork {
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
   /** Messages that wait at a cut link. */
-  #held: (() => void)[] = [];
+  #heldMessages: (() => void)[] = [];
   /** Messages that were held back and have not arrived yet. */
-  #late = 0;
+  #lateMessageCount = 0;
   settings: NetworkSettings;
   readonly held: HeldConnections;
 
   /** `endpointOf` returns the server `id` if it is running. */
   constructor(
-    environment: Pick<Environment, "timeline" | "random" | "faults" | "record">,
+    environment: Pick<SimEnvironment, "timeline" | "random" | "faults" | "record">,
     settings: NetworkSettings,
-    endpointOf: (id: MemberId) => Endpoint | null,
+    endpointOf: (id: MemberId) => PeerEndpoint | null,
   ) {
     this.#environment = environment;
     this.settings = settings;
@@ -99,7 +99,7 @@ export class SimNetwork {
   }
 
   /** Throttles the entries that server `id` sends, until `heal`. Other messages overtake them, as with the real transport. */
-  narrow(id: MemberId, bytesPerSecond: number): void {
+  throttle(id: MemberId, bytesPerSecond: number): void {
     this.#bandwidths.set(id, bytesPerSecond);
   }
 
@@ -111,20 +111,20 @@ export class SimNetwork {
   /** Repairs all links. The messages that were held back arrive soon, as when TCP sends them again. */
   heal(): void {
     const { timeline, random } = this.#environment;
-    const held = this.#held;
+    const held = this.#heldMessages;
     this.#cuts = new Set();
     this.#blockedPorts.clear();
     this.#losingEntries.clear();
     this.#bandwidths.clear();
     this.#busyUntilUs.clear();
-    this.#held = [];
+    this.#heldMessages = [];
     this.held.heal();
     for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
   }
 
   /** Whether messages that were held back have yet to arrive. */
   get hasLateMessages(): boolean {
-    return this.#late > 0;
+    return this.#lateMessageCount > 0;
   }
 
   /** Returns whether messages from one server reach the other. */
@@ -141,7 +141,7 @@ export class SimNetwork {
       send: (to, request, settle) => {
         const peer = memberOf(peers, to);
         if (peer === null || !isReachable(peer)) return process.input(0, () => settle(null));
-        const transferUs = this.#reserve(from, to, request);
+        const transferUs = this.#reserveBandwidth(from, to, request);
         // The deadline measures silence, so it begins when the last byte has left.
         if (transferUs === 0) this.#call(from, process, to, request, settle);
         else process.input(transferUs, () => this.#call(from, process, to, request, settle));
@@ -158,7 +158,7 @@ export class SimNetwork {
   }
 
   /** Returns how long the link needs for the entries of a request, and for those before them. */
-  #reserve(from: MemberId, to: MemberId, request: PeerRequest): number {
+  #reserveBandwidth(from: MemberId, to: MemberId, request: PeerRequest): number {
     const bytesPerSecond = this.#bandwidths.get(from);
     if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)
       return 0;
@@ -231,18 +231,18 @@ export class SimNetwork {
 
   /** Lets a message wait until the link works. Its sender may have given it up by then, or may not run any more. */
   #holdBack(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
-    this.#late += 1;
+    this.#lateMessageCount += 1;
     const arriveLate = (): void => {
       if (!this.connects(from, to)) {
-        this.#held.push(arriveLate);
+        this.#heldMessages.push(arriveLate);
         return;
       }
-      this.#late -= 1;
+      this.#lateMessageCount -= 1;
       this.#environment.faults.count("messageLate");
       this.#record(from, to, message, "arrives late");
       arrive();
     };
-    this.#held.push(arriveLate);
+    this.#heldMessages.push(arriveLate);
   }
 
   /** Sends a message between a client and a server. These links are never cut. */

@@ -3,7 +3,7 @@ import { SECTION_LENGTH } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { EngineParts } from "../../server/engine.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
 
 /** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
@@ -30,7 +30,7 @@ export const LIMITS: NodeLimits = {
 /** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
 export function nodeOptions(
   id: MemberId,
-  { settings, random, timeline, config }: Environment & Pick<EngineParts, "config">,
+  { settings, random, timeline, config }: SimEnvironment & Pick<EngineParts, "config">,
 ): Pick<
   EngineParts,
   | "raftOptions"

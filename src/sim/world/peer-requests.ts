@@ -5,7 +5,7 @@ import { termOfRequest } from "../checks/observers.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 
 interface CalledServer {
   readonly id: MemberId;
@@ -13,7 +13,7 @@ interface CalledServer {
   readonly isStopping: boolean;
 }
 
-type Parts = Environment & { readonly checks: Checks };
+type Parts = SimEnvironment & { readonly checks: Checks };
 
 export class PeerRequests {
   readonly #server: CalledServer;
@@ -62,7 +62,7 @@ export class PeerRequests {
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
     // A member that learns from the request that its files are outdated exits without adopting the term.
     const isEnding = this.#server.isStopping || this.#server.node !== node;
-    if (!isEnding && !isKeptOut) checks.sawTerm(termOfRequest(request), after);
+    if (!isEnding && !isKeptOut) checks.checkTermAdopted(termOfRequest(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#onVoted();
     void this.#answer(request, answered, reply);
@@ -82,8 +82,8 @@ export class PeerRequests {
       const answer = await answered;
       const status = this.#server.node?.status();
       if (request.kind === "readIndex" && "readIndex" in answer && answer.readIndex !== null && status)
-        checks.reads.confirming(status, sent, hasLed || this.#leads, request.asker);
-      checks.replying(this.#server.id, request, answer, status?.currentTerm ?? 0);
+        checks.reads.checkConfirmation(status, sent, hasLed || this.#leads, request.asker);
+      checks.checkReply(this.#server.id, request, answer, status?.currentTerm ?? 0);
       reply(answer);
     } catch (error) {
       // A refused request is as good as a lost one. Any other error is a bug.

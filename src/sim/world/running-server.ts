@@ -7,10 +7,10 @@ import type { SimProcess } from "./process.ts";
 import type { SimServices } from "./services.ts";
 
 /** The time within which a server accepts a read: a few turns of the event loop. */
-const TURNS_US = 1000;
+const READ_ACCEPT_US = 1000;
 
 /** What runs in the process of a server. */
-export interface RunningServer {
+export interface RunningSimServer {
   readonly kind: "running";
   readonly process: SimProcess;
   readonly node: Node;
@@ -32,12 +32,12 @@ export interface PendingClient {
  * Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. A read is
  * accepted in the turn after it arrived, and may go on waiting while committed entries are applied.
  */
-export function countPendingClients({ node, pendingClients }: RunningServer, untilUs: number): number {
+export function countPendingClients({ node, pendingClients }: RunningSimServer, untilUs: number): number {
   if (pendingClients.size === 0) return 0;
   const isApplying = node.appliedIndex < node.status().commitIndex;
   let count = 0;
   for (const { call, sinceUs } of pendingClients) {
-    if (call !== "get" || (!isApplying && sinceUs + TURNS_US < untilUs)) count += 1;
+    if (call !== "get" || (!isApplying && sinceUs + READ_ACCEPT_US < untilUs)) count += 1;
   }
   return count;
 }

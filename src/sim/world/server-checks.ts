@@ -5,7 +5,7 @@ import { Violation } from "../checks/violation.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 
 interface CheckedServer {
   readonly id: MemberId;
@@ -18,7 +18,7 @@ interface CheckedServer {
   installs: number;
 }
 
-type Parts = Environment & { readonly checks: Checks };
+type Parts = SimEnvironment & { readonly checks: Checks };
 
 export function countEvent(server: CheckedServer, event: NodeEvent, { faults, checks }: Parts): void {
   switch (event.kind) {

@@ -1,9 +1,9 @@
 /** The identity in a simulated server's files, and a summary of what a start recovers from them. */
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-import type { Recovered } from "../../engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../engine/storage/storage.ts";
 import { firstVersionOf, type SimulationSettings } from "../settings.ts";
-import type { Identity } from "../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../engine/storage/identity.ts";
 
 export const CLUSTER_ID = "simulated";
 
@@ -11,12 +11,12 @@ export function simulatedIdentity(
   serverId: MemberId,
   settings: SimulationSettings,
   members: Configuration,
-): Identity {
+): ServerIdentity {
   return { clusterId: CLUSTER_ID, serverId, members, ...firstVersionOf(settings) };
 }
 
 /** Summarises the recovered state for the trace. */
-export function describeRecovered({ hardState, snapshot, log, repairs }: Recovered): object {
+export function describeRecovered({ hardState, snapshot, log, repairs }: RecoveredStorage): object {
   const snapshotIndex = snapshot?.info.position.index ?? 0;
   return { ...hardState, snapshotIndex, base: log.base.index, entries: log.entries.length, repairs };
 }

@@ -29,11 +29,11 @@ import type { Checks } from "../checks/checks.ts";
 import { ObservedMachine, observeStorage, observeTransport } from "../checks/observers.ts";
 import { ServedStates } from "../checks/served-states.ts";
 import { Violation } from "../checks/violation.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { crashPointOfEvent, crashPointOfOperation, type CrashPoint } from "../faults/crash-points.ts";
 import { STATE_DIRECTORY, SimDisk } from "./disk.ts";
 import { SimLink } from "./leader-link.ts";
-import type { Endpoint, SimNetwork } from "./network.ts";
+import type { PeerEndpoint, SimNetwork } from "./network.ts";
 import { nodeOptions } from "./node-options.ts";
 import { timeOfDayAt } from "./time-of-day.ts";
 import { SimProcess } from "./process.ts";
@@ -41,8 +41,8 @@ import { simulatedIdentity, describeRecovered } from "./server-files.ts";
 import { startServices } from "./services.ts";
 import { countEvent, checkPowerLoss } from "./server-checks.ts";
 import { PeerRequests } from "./peer-requests.ts";
-import { countPendingClients, type PendingClient, type RunningServer } from "./running-server.ts";
-import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
+import { countPendingClients, type PendingClient, type RunningSimServer } from "./running-server.ts";
+import { readRequiredFile } from "../../engine/storage/recovery/log-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { FileRecovery } from "./file-recovery.ts";
 import type { RpcNetwork } from "./rpc/rpc-network.ts";
@@ -62,7 +62,7 @@ export interface ServerHooks {
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
-export interface ServerParts extends Environment, ServerHooks, Pick<EngineParts, "config"> {
+export interface ServerParts extends SimEnvironment, ServerHooks, Pick<EngineParts, "config"> {
   readonly network: SimNetwork;
   readonly rpc: RpcNetwork;
   readonly checks: Checks;
@@ -74,10 +74,10 @@ type ServerState =
   | { readonly kind: "empty" }
   | { readonly kind: "down" }
   | { readonly kind: "starting"; readonly process: SimProcess }
-  | RunningServer
+  | RunningSimServer
   | { readonly kind: "refused" };
 
-export class SimServer implements Endpoint {
+export class SimServer implements PeerEndpoint {
   readonly id: MemberId;
   readonly disk: SimDisk;
   readonly recovery: FileRecovery;
@@ -201,7 +201,7 @@ export class SimServer implements Endpoint {
     const committed = checks.answers.acknowledgedIndex;
     if (!(await this.recovery.join())) return false;
     const { stateFile } = serverFiles(STATE_DIRECTORY, this.id);
-    const { hardState } = decodeStateFile(stateFile, await readNamed(this.disk.files, stateFile));
+    const { hardState } = decodeStateFile(stateFile, await readRequiredFile(this.disk.files, stateFile));
     this.#record("joins with new files", hardState);
     checks.joined(this.id, hardState, committed);
     this.isDamaged = this.#isRepaired = false;
@@ -240,7 +240,7 @@ export class SimServer implements Endpoint {
   #run(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
     const { checks, network, settings } = this.#parts;
     this.#record("recovered", describeRecovered(recovered));
-    if (this.#isRepaired && checks.repaired(this.id, recovered) === "rejoined")
+    if (this.#isRepaired && checks.onRepaired(this.id, recovered) === "rejoined")
       process.input(0, () => this.#parts.onReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
     this.#isRepaired = false;

@@ -4,10 +4,10 @@ import { EtcdServices } from "../../api/etcd/services.ts";
 import { RateGate } from "../../api/limits/rate-gate.ts";
 import { Rates } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
-import { Guard } from "../../auth/guard.ts";
+import { AuthGuard } from "../../auth/guard.ts";
 import { NO_AUTHENTICATOR } from "../../auth/identity.ts";
 import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
-import { authorityOf, Rights } from "../../auth/rights.ts";
+import { authorityOf, Authorizer } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { createLogger } from "../../base/observability/logger.ts";
@@ -19,7 +19,7 @@ import { TurnQueue, type TurnClock } from "../../net/grpc/server/turn-queue.ts";
 import type { Routing } from "../../routing/routing.ts";
 import type { Engine } from "../../server/engine.ts";
 import { observeWrites } from "../checks/waiting-writes.ts";
-import type { Environment } from "../environment.ts";
+import type { SimEnvironment } from "../environment.ts";
 import { LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
@@ -73,7 +73,7 @@ class BusyClock implements TurnClock {
   }
 }
 
-function faster(clock: Clock, speed: number): Clock {
+function acceleratedClock(clock: Clock, speed: number): Clock {
   return {
     nowMs: () => speed * clock.nowMs(),
     setTimer: (delayMs, action) => clock.setTimer(delayMs / speed, action),
@@ -92,7 +92,7 @@ export interface SimServices {
 export function startServices(
   engine: Engine,
   clock: SimProcess,
-  { random, settings, fail }: Environment,
+  { random, settings, fail }: SimEnvironment,
 ): SimServices {
   const { node, machine, routing } = engine;
   const { id } = node.status();
@@ -108,12 +108,12 @@ export function startServices(
   };
   const tokens = new Tokens(users, () => clock.nowMs(), TOKEN_LIFETIME_MS);
   const authority = authorityOf(machine, (token) => tokens.userOf(token));
-  const guard = new Guard({
+  const guard = new AuthGuard({
     isEncrypted: false,
     authenticator: NO_AUTHENTICATOR,
     authority: () => authority,
   });
-  const rights = new Rights(guard, node, machine, machine);
+  const rights = new Authorizer(guard, node, machine, machine);
   const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const log = createLogger("server", String(id));
   const journal = new Journal({ id, processId: "", clock, timeOfDay: () => clock.nowMs(), log });
@@ -131,7 +131,7 @@ export function startServices(
     rights,
     queue,
     watchSliceBytes: random.pick(SLICE_BYTES),
-    leaseTime: faster(clock, settings.leaseSpeed),
+    leaseTime: acceleratedClock(clock, settings.leaseSpeed),
     progressMs: PROGRESS_MS,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     maxLearners: Infinity,
@@ -140,11 +140,11 @@ export function startServices(
   if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
   // No reports about rates travel between the members, so each allows the whole rate.
   const rates = new Rates({ id, clock, tally: etcd.limitTally, tell: () => {} });
-  const follow = (): void => rates.follow(machine.clusterInfo.limits);
+  const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   follow();
   engine.onApplied(follow);
   const gate = new RateGate({ rates, machine, requestLimits: DEFAULT_REQUEST_LIMITS, rights, clock });
-  const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.before(path, method, queue)]));
+  const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.wrap(path, method, queue)]));
   methods.set(...nativeGet({ node, rights, clock }, queue));
   return { routing, busyClock, methods };
 }

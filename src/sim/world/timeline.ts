@@ -1,5 +1,5 @@
 /** An action that is due at a time. Of actions that are due at the same time, the lowest `order` runs first. */
-interface Due {
+interface ScheduledAction {
   readonly atUs: number;
   readonly order: number;
   readonly action: () => void;
@@ -7,7 +7,7 @@ interface Due {
 
 /** Virtual time in microseconds, from 0, with the queue of all scheduled actions (a binary heap). */
 export class Timeline {
-  readonly #heap: Due[] = [];
+  readonly #heap: ScheduledAction[] = [];
   #order = 0;
   #nowUs = 0;
 
@@ -24,7 +24,7 @@ export class Timeline {
   schedule(delayUs: number, action: () => void): void {
     this.#order += 1;
     const due = { atUs: this.#nowUs + Math.max(0, Math.ceil(delayUs)), order: this.#order, action };
-    this.#rise(due, this.#heap.length);
+    this.#siftUp(due, this.#heap.length);
   }
 
   /** Advances the time to the next scheduled action and returns the action; null if there is none. */
@@ -32,13 +32,13 @@ export class Timeline {
     const first = this.#heap[0];
     const last = this.#heap.pop();
     if (first === undefined || last === undefined) return null;
-    if (first !== last) this.#rise(last, this.#sinkHole());
+    if (first !== last) this.#siftUp(last, this.#sinkHole());
     this.#nowUs = first.atUs;
     return first.action;
   }
 
   /** Inserts `due` at the empty heap slot `at`, and sifts it up. */
-  #rise(due: Due, at: number): void {
+  #siftUp(due: ScheduledAction, at: number): void {
     const heap = this.#heap;
     while (at > 0) {
       const parentAt = (at - 1) >> 1;
@@ -72,6 +72,6 @@ export class Timeline {
   }
 }
 
-function isBefore(a: Due, b: Due): boolean {
+function isBefore(a: ScheduledAction, b: ScheduledAction): boolean {
   return a.atUs < b.atUs || (a.atUs === b.atUs && a.order < b.order);
 }

@@ -15,29 +15,29 @@ const DEBTS = ["callsMs", "readsMs", "logEntriesMs", "snapshotsMs", "sessionsMs"
 type Debt = (typeof DEBTS)[number];
 type Totals = Record<(typeof TOTALS)[number], number>;
 
-const CALL_MS = 1;
-const CALLS_AT_ONCE = 1000;
-const LOG_ENTRY_MS = 1000;
-const LOG_ENTRIES_AT_ONCE = 30;
+const CALL_COST_MS = 1;
+const CALL_BURST = 1000;
+const LOG_ENTRY_COST_MS = 1000;
+const LOG_ENTRY_BURST = 30;
 const MIN_SNAPSHOT_MS = 5000;
 const SNAPSHOT_BYTES_PER_MS = 1024;
 /** How many snapshots may be downloaded in a burst, by purpose. Copying users leaves one in reserve for copying keys. */
-const SNAPSHOTS_AT_ONCE = { users: 3, keys: 4 } as const;
+const SNAPSHOT_BURST = { users: 3, keys: 4 } as const;
 /** Each snapshot that was downloaded but not used multiplies the wait that the next one causes by this factor. */
-const UNUSED_FACTOR = 4;
-const FREE_SESSIONS = 3;
+const UNUSED_SNAPSHOT_PENALTY = 4;
+const SESSIONS_BEFORE_BACKOFF = 3;
 const SESSION_BACKOFF: Backoff = { firstMs: 500, maxMs: 30_000 };
 /** The fraction of a RaftKV source's rate limits that the agent may use. */
 const LIMIT_SHARE = 0.1;
 
-export type SnapshotUse = keyof typeof SNAPSHOTS_AT_ONCE;
+export type SnapshotUse = keyof typeof SNAPSHOT_BURST;
 
 export interface KeySpan {
   readonly key: Buffer;
   readonly range_end?: Buffer;
 }
 
-export interface Allowance {
+export interface SourceLoadLimits {
   /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
   /** The longest wait that a single read, snapshot or session can cause. */
@@ -49,13 +49,13 @@ export interface Allowance {
   readonly backlogBytes: number;
 }
 
-export class Budget {
-  readonly allowance: Allowance;
+export class SourceBudget {
+  readonly allowance: SourceLoadLimits;
   /**
    * Whether calls and snapshots are throttled, as they are for an agent. An operator's commands are counted, but only
    * their comparisons wait.
    */
-  isRationed = false;
+  isThrottled = false;
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
   limits: readonly Limit[] = [];
   readonly #clock: Clock;
@@ -65,7 +65,7 @@ export class Budget {
   #unusedSnapshots = 0;
   #failedSessions = 0;
 
-  constructor(clock: Clock, allowance: Allowance) {
+  constructor(clock: Clock, allowance: SourceLoadLimits) {
     this.#clock = clock;
     this.allowance = allowance;
   }
@@ -91,20 +91,23 @@ export class Budget {
   }
 
   /** Counts a call, and returns how long it must wait. */
-  call(isLogged: boolean): number {
+  chargeCall(isLogged: boolean): number {
     this.#totals.calls += 1;
-    const waitMs = this.#charge("callsMs", CALL_MS) - CALLS_AT_ONCE * CALL_MS;
+    const waitMs = this.#charge("callsMs", CALL_COST_MS) - CALL_BURST * CALL_COST_MS;
     if (!isLogged) return waitMs;
     this.#totals.logEntries += 1;
-    return Math.max(waitMs, this.#charge("logEntriesMs", LOG_ENTRY_MS) - LOG_ENTRIES_AT_ONCE * LOG_ENTRY_MS);
+    return Math.max(
+      waitMs,
+      this.#charge("logEntriesMs", LOG_ENTRY_COST_MS) - LOG_ENTRY_BURST * LOG_ENTRY_COST_MS,
+    );
   }
 
   /** The number of calls that can be made now without waiting. */
   get freeCalls(): number {
-    return Math.max(0, CALLS_AT_ONCE - this.#debt("callsMs") / CALL_MS);
+    return Math.max(0, CALL_BURST - this.#debt("callsMs") / CALL_COST_MS);
   }
 
-  received(bytes: number): void {
+  countReceivedBytes(bytes: number): void {
     this.#totals.bytes += bytes;
   }
 
@@ -123,28 +126,28 @@ export class Budget {
     return this.#debt("readsMs");
   }
 
-  compared(span: KeySpan, bytes: number): void {
+  chargeRead(span: KeySpan, bytes: number): void {
     const rates = this.ratesOf(span);
     const ms = 1000 * Math.max(1 / rates.reads, bytes / rates.bytes);
-    this.#owe("readsMs", Math.min(ms, this.allowance.maxRestMs));
+    this.#addDebt("readsMs", Math.min(ms, this.allowance.maxRestMs));
   }
 
   /** Returns how long a snapshot of this size must wait. */
   snapshotWaitMs(bytes: number, use: SnapshotUse): number {
-    const credit = this.#unusedSnapshots > 1 ? 0 : SNAPSHOTS_AT_ONCE[use] - 1;
-    return this.isRationed ? this.#debt("snapshotsMs") - credit * this.#snapshotMs(bytes, 0) : 0;
+    const credit = this.#unusedSnapshots > 1 ? 0 : SNAPSHOT_BURST[use] - 1;
+    return this.isThrottled ? this.#debt("snapshotsMs") - credit * this.#snapshotMs(bytes, 0) : 0;
   }
 
   snapshotBegun(bytes: number): void {
     this.#totals.snapshots += 1;
-    if (this.isRationed) this.#owe("snapshotsMs", this.#snapshotMs(bytes, this.#unusedSnapshots++));
+    if (this.isThrottled) this.#addDebt("snapshotsMs", this.#snapshotMs(bytes, this.#unusedSnapshots++));
   }
 
   /** Refunds the cost of the bytes that the source did not send, after a download has failed. */
-  snapshotBroken(bytes: number, receivedBytes: number): void {
+  refundUnsentBytes(bytes: number, receivedBytes: number): void {
     const unused = this.#unusedSnapshots - 1;
-    if (this.isRationed)
-      this.#owe("snapshotsMs", this.#snapshotMs(receivedBytes, unused) - this.#snapshotMs(bytes, unused));
+    if (this.isThrottled)
+      this.#addDebt("snapshotsMs", this.#snapshotMs(receivedBytes, unused) - this.#snapshotMs(bytes, unused));
   }
 
   snapshotUsed(): void {
@@ -160,28 +163,28 @@ export class Budget {
    * loop also backs off.
    */
   sessionBegun(): void {
-    const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - FREE_SESSIONS));
-    this.#owe("sessionsMs", Math.min(restMs, this.allowance.maxRestMs));
+    const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - SESSIONS_BEFORE_BACKOFF));
+    this.#addDebt("sessionsMs", Math.min(restMs, this.allowance.maxRestMs));
   }
 
-  caughtUp(): void {
+  resetSessionBackoff(): void {
     this.#failedSessions = 0;
     this.#paidAtMs.delete("sessionsMs");
   }
 
   #snapshotMs(bytes: number, unused: number): number {
-    const ms = Math.max(MIN_SNAPSHOT_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_FACTOR ** unused;
+    const ms = Math.max(MIN_SNAPSHOT_MS, bytes / SNAPSHOT_BYTES_PER_MS) * UNUSED_SNAPSHOT_PENALTY ** unused;
     return Math.min(ms, this.allowance.maxRestMs);
   }
 
   /** Adds `ms` to a debt and returns the new debt. Returns 0 if calls are not throttled. */
   #charge(name: Debt, ms: number): number {
-    if (!this.isRationed) return 0;
-    this.#owe(name, ms);
+    if (!this.isThrottled) return 0;
+    this.#addDebt(name, ms);
     return this.#debt(name);
   }
 
-  #owe(name: Debt, ms: number): void {
+  #addDebt(name: Debt, ms: number): void {
     this.#paidAtMs.set(name, Math.max(this.#clock.nowMs(), this.#paidAtMs.get(name) ?? -Infinity) + ms);
   }
 

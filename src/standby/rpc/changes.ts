@@ -13,20 +13,20 @@ import {
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
-import { ALL_KEYS, STATUS_CALL, versionOf } from "./calls.ts";
-import type { Link } from "./link.ts";
+import { ALL_KEYS_REQUEST, STATUS_CALL, versionOf } from "./calls.ts";
+import type { ClusterLink } from "./link.ts";
 
 /** All changes of one revision, in their order. */
-export interface Changes {
+export interface RevisionChanges {
   readonly revision: Revision;
   readonly items: Buffer[];
 }
 
-export function bytesOf({ items }: Changes): number {
+export function revisionSize({ items }: RevisionChanges): number {
   return items.reduce((sum, { length }) => sum + length, 0);
 }
 
-export class Compacted extends RaftKvError {
+export class WatchCompactedError extends RaftKvError {
   readonly revision: Revision;
 
   constructor(revision: Revision) {
@@ -41,13 +41,15 @@ export class Compacted extends RaftKvError {
  * events.
  */
 export async function* changesAfter(
-  link: Link,
+  link: ClusterLink,
   last: Revision,
   inFragments: boolean,
-): AsyncGenerator<Changes, never> {
+): AsyncGenerator<RevisionChanges, never> {
   const isLossy = losesCompactedDeletions((await link.call(STATUS_CALL, {})).version);
-  const request = { create_request: { ...ALL_KEYS, start_revision: last + 1, fragment: inFragments } };
-  let open = null as Changes | null;
+  const request = {
+    create_request: { ...ALL_KEYS_REQUEST, start_revision: last + 1, fragment: inFragments },
+  };
+  let open = null as RevisionChanges | null;
   for await (const response of link.stream(RPCS.watch, request)) {
     const latest = checkedRevisionOf(link, response);
     for (const cursor = new MessageCursor(response); cursor.find(bytesTag(WATCH_RESPONSE.events));) {
@@ -67,12 +69,14 @@ export async function* changesAfter(
 }
 
 /** Returns the revision in the header. Throws if the response ends the watch. */
-function checkedRevisionOf(link: Link, response: Buffer): Revision {
+function checkedRevisionOf(link: ClusterLink, response: Buffer): Revision {
   const header = fieldOf(response, bytesTag(HEADER))?.view() ?? Buffer.alloc(0);
   link.requireCluster(BigInt(`0x${idOf(header, RESPONSE_HEADER.cluster_id)}`));
   if (numberAt(response, WATCH_RESPONSE.canceled) === 0) return numberAt(header, RESPONSE_HEADER.revision);
   const { compact_revision: compacted, cancel_reason: why } = RPCS.watch.responseDeserialize(response);
-  throw compacted > 0 ? new Compacted(Number(compacted)) : link.failure(`the watch has ended: ${why}`);
+  throw compacted > 0
+    ? new WatchCompactedError(Number(compacted))
+    : link.failure(`the watch has ended: ${why}`);
 }
 
 /** Returns whether this etcd version silently omits deletions from a watch that starts exactly at the compacted revision. */
@@ -81,9 +85,9 @@ function losesCompactedDeletions(version: string): boolean {
   return minor < 4 || (minor === 4 && patch < 36) || (minor === 5 && patch < 18);
 }
 
-async function requireUncompacted(link: Link, revision: Revision): Promise<void> {
-  const request = { key: ALL_KEYS.key, revision: revision - 1, serializable: true };
+async function requireUncompacted(link: ClusterLink, revision: Revision): Promise<void> {
+  const request = { key: ALL_KEYS_REQUEST.key, revision: revision - 1, serializable: true };
   await link.call(RPCS.range, request).catch((error: unknown) => {
-    throw isCompacted(error) ? new Compacted(revision) : error;
+    throw isCompacted(error) ? new WatchCompactedError(revision) : error;
   });
 }

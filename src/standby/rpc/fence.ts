@@ -4,31 +4,31 @@
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
-import { isNamed } from "../../client-core/meaning.ts";
-import { rpc, RPCS } from "../../client-core/rpcs.ts";
-import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
+import { hasErrorName } from "../../client-core/meaning.ts";
+import { typedRpc, RPCS } from "../../client-core/rpcs.ts";
+import { latestRevision, STATUS_CALL, type RpcTarget } from "./calls.ts";
 
-const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
+const ALARM = typedRpc("etcdserverpb.Maintenance", "Alarm");
 /** The ASCII bytes "RAFT". In the upper half of an alarm's member id, they mark the alarm as a fence. */
-const MARK = 0x52414654n;
+const FENCE_ID_PREFIX = 0x52414654n;
 
-export const FENCE_IS_OFF =
+export const FENCE_INEFFECTIVE_MESSAGE =
   "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
 
 /**
  * Returns the member id for a standby's fence alarm. Each standby has its own, so that two cannot take over one source.
  * An in-place migration from etcd passes "".
  */
-export function fenceOf(standbyId: string): bigint {
-  return (MARK << 32n) | BigInt(crc32(standbyId));
+export function fenceIdOf(standbyId: string): bigint {
+  return (FENCE_ID_PREFIX << 32n) | BigInt(crc32(standbyId));
 }
 
 export function isFence(memberId: bigint): boolean {
-  return memberId >> 32n === MARK;
+  return memberId >> 32n === FENCE_ID_PREFIX;
 }
 
 /** Resolves to the member ids of the CORRUPT alarms. It parses Status, because etcd writes each Alarm call to its log. */
-export async function alarmsOf(source: Callee): Promise<readonly bigint[]> {
+export async function corruptAlarmIds(source: RpcTarget): Promise<readonly bigint[]> {
   await latestRevision(source);
   const { errors } = await source.call(STATUS_CALL, {});
   return errors
@@ -37,8 +37,8 @@ export async function alarmsOf(source: Callee): Promise<readonly bigint[]> {
 }
 
 /** Resolves to whether the source has this fence. Rejects with RaftKvError if it has another alarm CORRUPT. */
-export async function hasOnlyFence(source: Callee, fence: bigint): Promise<boolean> {
-  const alarms = await alarmsOf(source);
+export async function hasOnlyFence(source: RpcTarget, fence: bigint): Promise<boolean> {
+  const alarms = await corruptAlarmIds(source);
   const other = alarms.find((id) => id !== fence);
   if (other === undefined) return alarms.length > 0;
   const why = isFence(other)
@@ -47,7 +47,7 @@ export async function hasOnlyFence(source: Callee, fence: bigint): Promise<boole
   throw new RaftKvError("failedPrecondition", `the source ${why}`);
 }
 
-export async function setFence(source: Callee, memberID: bigint, isRaised: boolean): Promise<void> {
+export async function setFence(source: RpcTarget, memberID: bigint, isRaised: boolean): Promise<void> {
   await source.call(ALARM, { action: isRaised ? "ACTIVATE" : "DEACTIVATE", memberID, alarm: "CORRUPT" });
 }
 
@@ -55,9 +55,9 @@ export async function setFence(source: Callee, memberID: bigint, isRaised: boole
  * Resolves to whether the fence is in effect, by revoking lease 0, which never exists. Up to etcd 3.5, a change of the
  * NOSPACE alarm disables the fence, although it stays listed.
  */
-export async function refusesWrites(source: Callee): Promise<boolean> {
+export async function refusesWrites(source: RpcTarget): Promise<boolean> {
   const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);
-  if (isNamed(answer, "corrupt")) return true;
-  if (isNamed(answer, "leaseNotFound")) return false;
+  if (hasErrorName(answer, "corrupt")) return true;
+  if (hasErrorName(answer, "leaseNotFound")) return false;
   throw answer;
 }

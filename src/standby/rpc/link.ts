@@ -2,22 +2,28 @@
  * One connection to the source or to the standby. It never reconnects, because the next process at the address may have
  * another history.
  */
-import { Condition } from "../../backup/agent/condition.ts";
+import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
 import { Login, type Account } from "../../client-core/login.ts";
-import { classify, endingIn, endingOf, isDenial, type Meaning } from "../../client-core/meaning.ts";
+import {
+  classify,
+  findErrorStatus,
+  errorStatusOf,
+  isDenial,
+  type ErrorClass,
+} from "../../client-core/meaning.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
-import type { Budget, KeySpan } from "./budget.ts";
+import type { SourceBudget, KeySpan } from "./budget.ts";
 
-export const CALL_MS = 3000;
+export const LINK_CALL_TIMEOUT_MS = 3000;
 /** The timeout for calls that carry data, or count all keys. */
-export const LONG_CALL_MS = 30_000;
-export const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
+export const LONG_CALL_TIMEOUT_MS = 30_000;
+export const MAX_LINK_MESSAGE_BYTES = 32 * 1024 * 1024;
 const WINDOW_BYTES = 4 * 1024 * 1024;
 const SILENCE_MS = 5000;
 
@@ -27,10 +33,10 @@ const KEY_COST_BYTES = 256;
  * Matches the calls of `raftkv follow` that etcd writes to its Raft log, except for logins without a name. RaftKV logs
  * only Alarm and LeaseRevoke.
  */
-const LOGGED = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
+const RAFT_LOGGED_CALLS = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
 /** Maps the class of a gRPC error to the code of a SideError. Unlisted classes become "failedPrecondition". */
-const CODES: Partial<Record<Meaning["code"], ErrorCode>> = {
+const CODES: Partial<Record<ErrorClass["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
@@ -44,7 +50,7 @@ const HOW_TO_LOG_IN = {
     "give the rights of root with --user, --source-user or --cert. It has the passwords that it has last copied from the source",
 } as const;
 
-export interface Side {
+export interface ClusterAccess {
   readonly name: "source" | "standby";
   /** The cluster's addresses, each as "host:port". */
   readonly addresses: readonly string[];
@@ -52,7 +58,7 @@ export interface Side {
   /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
   readonly logins: () => Promise<readonly Account[]>;
   /** Limits the load on the cluster. Only the source has this field and the following ones. */
-  readonly budget?: Budget;
+  readonly budget?: SourceBudget;
   /** The common name of the client certificate, which is the user of calls without a login. */
   readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
@@ -63,16 +69,16 @@ export interface Side {
 
 type KeyValue = ReturnType<typeof RPCS.range.responseDeserialize>["kvs"][number];
 
-export function costOf({ key, value }: KeyValue): number {
+export function keyReadCost({ key, value }: KeyValue): number {
   return KEY_COST_BYTES + key.length + value.length;
 }
 
 /** A failed call to the source or the standby. The code is "unavailable" if a retry or another member may succeed. */
 class SideError extends RaftKvError {
-  constructor({ name }: Side, address: string, status: GrpcError) {
+  constructor({ name }: ClusterAccess, address: string, status: GrpcError) {
     const code = isDenial(status)
       ? "permissionDenied"
-      : (CODES[classify(endingOf(status)).code] ?? "failedPrecondition");
+      : (CODES[classify(errorStatusOf(status)).code] ?? "failedPrecondition");
     const advice = code === "permissionDenied" ? `: ${HOW_TO_LOG_IN[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
@@ -82,18 +88,18 @@ class SideError extends RaftKvError {
   }
 }
 
-export function isPassing(error: unknown): error is RaftKvError {
+export function isTransientFailure(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "unavailable";
 }
 
-/** Returns whether an answer had more than MAX_MESSAGE_BYTES. */
+/** Returns whether an answer had more than MAX_LINK_MESSAGE_BYTES. */
 export function isTooLarge(error: unknown): boolean {
-  const ending = endingIn(error);
+  const ending = findErrorStatus(error);
   return ending?.status === STATUS.resourceExhausted && ending.reason === null;
 }
 
 /** A connection to one member. All its calls reject with SideError. */
-export class Link implements Disposable {
+export class ClusterLink implements Disposable {
   readonly address: string;
   /** The cluster id from etcd's response headers, in hexadecimal, or "" before the first response. */
   clusterId = "";
@@ -101,22 +107,22 @@ export class Link implements Disposable {
   /** Whether the last call of `metric` has found a value. */
   hasMetrics = false;
   /** Caches whether no member runs an older minor version than the connected one. It is null until checked. */
-  isOldest: boolean | null = null;
-  readonly budget: Budget | null;
-  readonly #side: Side;
-  readonly #waits: Condition;
+  hasOldestVersion: boolean | null = null;
+  readonly budget: SourceBudget | null;
+  readonly #side: ClusterAccess;
+  readonly #waits: ConditionVariable;
   readonly #transport: DirectTransport;
   readonly #login: Login;
   #connections = 0;
 
-  constructor(side: Side, address: string) {
+  constructor(side: ClusterAccess, address: string) {
     this.#side = side;
     this.address = address;
     this.budget = side.budget ?? null;
-    this.#waits = new Condition(side.dialer.network.clock);
+    this.#waits = new ConditionVariable(side.dialer.network.clock);
     this.#login = new Login(side.logins, side.dialer.network.clock);
     const client = side.dialer.newClient(address, {
-      maxMessageBytes: MAX_MESSAGE_BYTES,
+      maxMessageBytes: MAX_LINK_MESSAGE_BYTES,
       streamWindowBytes: WINDOW_BYTES,
       silenceMs: SILENCE_MS,
       metadata: () => {
@@ -126,7 +132,7 @@ export class Link implements Disposable {
     });
     this.#transport = new DirectTransport(client, {
       errorOf: (status) => new SideError(side, address, status),
-      received: (bytes) => this.budget?.received(bytes),
+      received: (bytes) => this.budget?.countReceivedBytes(bytes),
     });
   }
 
@@ -138,12 +144,12 @@ export class Link implements Disposable {
   call<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
-    timeoutMs: number = CALL_MS,
+    timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
     return callDirectly(
       () => this.callOnce(rpc, request, timeoutMs),
       this.#login,
-      (account) => this.callOnce(RPCS.authenticate, account, 2 * CALL_MS),
+      (account) => this.callOnce(RPCS.authenticate, account, 2 * LINK_CALL_TIMEOUT_MS),
     );
   }
 
@@ -152,19 +158,19 @@ export class Link implements Disposable {
     request: KeySpan & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {
     await this.#wait(this.budget?.readWaitMs);
-    const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_MS);
-    this.budget?.compared(
+    const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_TIMEOUT_MS);
+    this.budget?.chargeRead(
       request,
-      kvs.reduce((sum, each) => sum + costOf(each), 0),
+      kvs.reduce((sum, each) => sum + keyReadCost(each), 0),
     );
     return kvs;
   }
 
   /** Resolves to a value from the server's /metrics, or to null if the server does not expose it. */
   async metric(name: string): Promise<number | null> {
-    await this.#wait(this.budget?.call(false));
+    await this.#wait(this.budget?.chargeCall(false));
     const text = (await this.#side.metrics?.(this.address)) ?? "";
-    this.budget?.received(text.length);
+    this.budget?.countReceivedBytes(text.length);
     const line = text.split("\n").find((each) => each.startsWith(`${name} `));
     const value = Number.parseFloat(line?.slice(name.length) ?? "");
     this.hasMetrics = !Number.isNaN(value);
@@ -176,9 +182,9 @@ export class Link implements Disposable {
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
-    await this.#wait(this.budget?.call(false));
+    await this.#wait(this.budget?.chargeCall(false));
     for await (const message of this.#transport.stream(rpc, request, this.#metadata(rpc.path))) {
-      this.#requireSame();
+      this.#requireFirstConnection();
       yield message;
     }
   }
@@ -204,29 +210,32 @@ export class Link implements Disposable {
   async callOnce<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: Request,
-    timeoutMs: number = CALL_MS,
+    timeoutMs: number = LINK_CALL_TIMEOUT_MS,
   ): Promise<Response> {
-    await this.#wait(this.budget?.call(this.#isLogged(rpc, request)));
+    await this.#wait(this.budget?.chargeCall(this.#isLogged(rpc, request)));
     const response = await this.#transport.send(rpc, request, {
       timeoutMs,
       metadata: this.#metadata(rpc.path),
     });
-    this.#requireSame();
+    this.#requireFirstConnection();
     this.requireCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
     return response;
   }
 
   #isLogged<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
     if (this.isRaftKv && path.includes(".Auth/")) return false;
-    return LOGGED.test(path) && (path !== RPCS.authenticate.path || requestSerialize(request).length > 0);
+    return (
+      RAFT_LOGGED_CALLS.test(path) &&
+      (path !== RPCS.authenticate.path || requestSerialize(request).length > 0)
+    );
   }
 
   async #wait(ms: number = 0): Promise<void> {
     if (ms > 0) await this.#waits.pause(ms);
-    this.#requireSame();
+    this.#requireFirstConnection();
   }
 
-  #requireSame(): void {
+  #requireFirstConnection(): void {
     if (this.#connections > 1) throw this.failure("the connection has ended");
   }
 

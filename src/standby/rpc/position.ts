@@ -4,20 +4,23 @@
  */
 import type { SourcePosition } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
-import { CALL_MS, type Link } from "./link.ts";
+import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 /** The minimum size assumed for a revision when the backlog of a watch is estimated. */
 const MIN_REVISION_BYTES = 1024;
 /** The safety factor for a backlog estimate that the growth of the database cannot confirm. */
-const CAUTION = 4;
+const SAFETY_FACTOR = 4;
 
 /** Resolves to the source's position, with the revision from a linearizable read. Rejects with SideError. */
-export async function positionOf(source: Link): Promise<SourcePosition> {
-  return { ...(await memberPositionOf(source, CALL_MS)), revision: await latestRevision(source) };
+export async function readSourcePosition(source: ClusterLink): Promise<SourcePosition> {
+  return {
+    ...(await memberPositionOf(source, LINK_CALL_TIMEOUT_MS)),
+    revision: await latestRevision(source),
+  };
 }
 
 /** Resolves to the connected member's local position, which may be behind its leader's. */
-export async function memberPositionOf(source: Link, timeoutMs: number): Promise<SourcePosition> {
+export async function memberPositionOf(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
   const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
   return {
     member: header?.member_id.toString(16) ?? "",
@@ -38,7 +41,7 @@ export function backlogBytes(
   if (revisions <= 0) return 0;
   const expected = revisions * Math.max(revisionBytes, MIN_REVISION_BYTES);
   // Database sizes cannot be compared between members, or across a compaction.
-  if (former?.member !== now.member || now.bytes < former.bytes) return CAUTION * expected;
+  if (former?.member !== now.member || now.bytes < former.bytes) return SAFETY_FACTOR * expected;
   return Math.max(expected, now.bytes - former.bytes);
 }
 

@@ -2,15 +2,15 @@
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { SourcePosition } from "../../net/wire/wire.ts";
-import { bytesOf, type Changes } from "./changes.ts";
+import { revisionSize, type RevisionChanges } from "./changes.ts";
 import { backlogBytes } from "./position.ts";
 
 /** The time that the watch has to deliver a revision that the source has reported. */
 const ROUND_MS = 1000;
 /** If a timer fires this much too late, the process was suspended, and the watch's backlog is unknown. */
-const STANDSTILL_MS = 2000;
+const SUSPENSION_MS = 2000;
 /** The moving average of the revision size spans about this many revisions. */
-const MEAN_OF = 64;
+const AVERAGE_WINDOW = 64;
 
 export class WatchGuard {
   /** The moving average of the size of a revision. */
@@ -18,7 +18,7 @@ export class WatchGuard {
   readonly #clock: Clock;
   readonly #maxBacklogBytes: number;
   #dueRevision: Revision = 0;
-  #standstillFromMs = Infinity;
+  #suspendedAfterMs = Infinity;
 
   constructor(clock: Clock, maxBacklogBytes: number) {
     this.#clock = clock;
@@ -36,23 +36,23 @@ export class WatchGuard {
       const added = Math.max(1, now.revision - former.revision);
       const bytesEach = backlogBytes(former, now, added, this.revisionBytes) / added;
       const due = Math.max(this.#dueRevision, now.revision - this.#maxBacklogBytes / bytesEach);
-      if (this.#hasStoodStill()) this.#dueRevision = due;
-      this.#standstillFromMs = this.#clock.nowMs() + ROUND_MS + STANDSTILL_MS;
+      if (this.#wasSuspended()) this.#dueRevision = due;
+      this.#suspendedAfterMs = this.#clock.nowMs() + ROUND_MS + SUSPENSION_MS;
       await pause(ROUND_MS);
       this.#dueRevision = due;
-      if (!this.#hasStoodStill()) this.#standstillFromMs = Infinity;
+      if (!this.#wasSuspended()) this.#suspendedAfterMs = Infinity;
       former = now;
     }
   }
 
   /** Counts a revision that has arrived. Returns why the watch must end; null if it may go on. */
-  delivered(changes: Changes): string | null {
-    this.revisionBytes += (bytesOf(changes) - this.revisionBytes) / MEAN_OF;
-    if (this.#hasStoodStill()) return "its watch was not read while this process stood still";
+  recordDelivery(changes: RevisionChanges): string | null {
+    this.revisionBytes += (revisionSize(changes) - this.revisionBytes) / AVERAGE_WINDOW;
+    if (this.#wasSuspended()) return "its watch was not read while this process stood still";
     return changes.revision < this.#dueRevision ? "it writes faster than its changes arrive here" : null;
   }
 
-  #hasStoodStill(): boolean {
-    return this.#clock.nowMs() > this.#standstillFromMs;
+  #wasSuspended(): boolean {
+    return this.#clock.nowMs() > this.#suspendedAfterMs;
   }
 }

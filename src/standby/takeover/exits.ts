@@ -3,30 +3,30 @@
  * the source.
  */
 import { hasStaleUsers } from "../../auth/stale-users.ts";
-import { timeText } from "../../backup/archive/coverage-text.ts";
+import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { pause } from "../../base/clock.ts";
-import { refusal, STATUS_CALL } from "../rpc/calls.ts";
-import { Claim, type Connected } from "../claim.ts";
+import { followRefusal, STATUS_CALL } from "../rpc/calls.ts";
+import { StandbyClaim, type FollowContext } from "../claim.ts";
 import { notesOf } from "../notes.ts";
-import { alarmsOf, fenceOf, setFence } from "../rpc/fence.ts";
-import { ANSWER_MS, answererAt } from "../members.ts";
-import type { FollowParts } from "../parts.ts";
+import { corruptAlarmIds, fenceIdOf, setFence } from "../rpc/fence.ts";
+import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
+import type { FollowDependencies } from "../parts.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { connectSource, requireSource, sourceSideOf } from "../source.ts";
+import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { endFence, fenceSuspendsRights } from "../users.ts";
-import { NOT_COPIED, planWhenOpen, UNCHECKED_RIGHTS, type Plan } from "./plan.ts";
+import { leaveTakeover, fenceSuspendsRights } from "../users.ts";
+import { NOT_COPIED_NOTICE, planWhenOpen, UNSAFE_FENCE_WARNING, type TakeoverPlan } from "./plan.ts";
 
 /** How far the revision jumps when the source is lost: more revisions than a source creates in a day. */
-const BUMP = 1_000_000_000;
+const REVISION_BUMP = 1_000_000_000;
 /** An agent that still reaches the source records that in the standby within this time. */
-const REPORT_MS = 1500;
+const AGENT_REPORT_WAIT_MS = 1500;
 
 /** Lifts the fence, and resolves to a message for the operator. Rejects with RaftKvError. */
-export async function abortTakeover(parts: FollowParts, standby: StandbyClient): Promise<string> {
-  const state = await standby.require().catch((error: unknown) => {
+export async function abortTakeover(parts: FollowDependencies, standby: StandbyClient): Promise<string> {
+  const state = await standby.requireState().catch((error: unknown) => {
     const { code, message } = expectedError(error);
     throw new RaftKvError(
       code,
@@ -34,25 +34,27 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
     );
   });
   if (state.isOpen)
-    throw refusal("the standby has taken over, and may have writes that the source lacks: the fence stays");
-  using source = await connectSource(sourceSideOf(parts, state, true), parts.clock);
+    throw followRefusal(
+      "the standby has taken over, and may have writes that the source lacks: the fence stays",
+    );
+  using source = await connectSource(sourceAccessOf(parts, state, true), parts.clock);
   await requireSource(parts, source, state, "elsewhere");
-  const fence = fenceOf(standby.clusterId);
-  const alarms = await alarmsOf(source);
+  const fence = fenceIdOf(standby.clusterId);
+  const alarms = await corruptAlarmIds(source);
   const isFull = (await source.call(STATUS_CALL, {})).errors.some((text) => text.includes("NOSPACE"));
   let warning = "";
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
-    using claim = await Claim.seize(parts, standby);
+    using claim = await StandbyClaim.takeWithRetries(parts, standby);
     claim.observe({ kind: "fencing" });
     // No takeover can open the standby after this, unless it fences the source again.
     await claim.save({}, { kind: "changed" });
     await setFence(source, fence, false);
-    await endFence({ parts, source, claim });
+    await leaveTakeover({ parts, source, claim });
     warning = await usersWarning({ parts, source, claim });
     await claim.release({ source: { members: [] } });
   }
   if (alarms.some((id) => id !== fence))
-    throw refusal(
+    throw followRefusal(
       "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
     );
   if (alarms.length === 0) return `The source is not fenced.${warning}`;
@@ -61,48 +63,53 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
     : `The fence is lifted: the source takes writes again.${warning}`;
 }
 
-async function usersWarning(connected: Connected): Promise<string> {
+async function usersWarning(connected: FollowContext): Promise<string> {
   const { claim } = connected;
   if (!(await fenceSuspendsRights(connected, claim.standby))) return "";
   return claim.notes.users.isFrozen
-    ? ` ${UNCHECKED_RIGHTS} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
-    : ` ${UNCHECKED_RIGHTS} None has changed.`;
+    ? ` ${UNSAFE_FENCE_WARNING} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
+    : ` ${UNSAFE_FENCE_WARNING} None has changed.`;
 }
 
 /** Plans a takeover with --source-is-lost. Rejects with RaftKvError if there is any sign that the source still runs. */
-export async function planWithLostSource(parts: FollowParts, standby: StandbyClient): Promise<Plan> {
-  const before = await standby.require();
+export async function planWithLostSource(
+  parts: FollowDependencies,
+  standby: StandbyClient,
+): Promise<TakeoverPlan> {
+  const before = await standby.requireState();
   if (before.isOpen) return planWhenOpen(parts, before);
   if (before.loads === 0)
-    throw refusal("the standby has no data: it has not finished loading its first snapshot");
+    throw followRefusal("the standby has no data: it has not finished loading its first snapshot");
   const { addresses: source, advertised } = notesOf(before).source;
   const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
   const addresses = [...new Set([...parts.source.addresses, ...source, ...advertised])].filter(isForeign);
   const requireSilence = async (): Promise<void> => {
     const found = await Promise.all([
-      answering(parts, standby, addresses),
-      rejecting(parts, advertised.filter(isForeign)),
+      respondingAddresses(parts, standby, addresses),
+      rejectingAddresses(parts, advertised.filter(isForeign)),
     ]);
     const alive = [...new Set(found.flat())];
     if (alive.length > 0)
-      throw refusal(
+      throw followRefusal(
         `the source is not lost: it answers at ${alive.join(", ")}. Take over without --source-is-lost, or stop it first`,
       );
   };
-  await Promise.all([requireSilence(), pause(parts.clock, REPORT_MS)]);
-  const state = await standby.require();
+  await Promise.all([requireSilence(), pause(parts.clock, AGENT_REPORT_WAIT_MS)]);
+  const state = await standby.requireState();
   const { progress, load, comparison } = notesOf(state);
   const { currentMs, sourceRevision } = progress;
   const { differentRevision, equalMs } = comparison;
-  const reached = refusal('the source is not lost: "raftkv follow run" still reaches it');
+  const reached = followRefusal('the source is not lost: "raftkv follow run" still reaches it');
   if (currentMs > before.timeMs) throw reached;
   if (state.revision > before.revision && state.revision < sourceRevision)
-    throw refusal('"raftkv follow run" is still copying revisions that it has received: repeat the command');
+    throw followRefusal(
+      '"raftkv follow run" is still copying revisions that it has received: repeat the command',
+    );
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision = Math.max(state.revision, sourceRevision, load.formerRevision) + BUMP;
+  const revision = Math.max(state.revision, sourceRevision, load.formerRevision) + REVISION_BUMP;
   const lines = [
-    `The standby has revision ${state.revision}, with every write up to ${timeText(currentMs)}. Later writes may be missing.`,
+    `The standby has revision ${state.revision}, with every write up to ${isoTimeText(currentMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&
       `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
     `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${PLACEHOLDER_TTL_SECONDS} s.`,
@@ -111,15 +118,15 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
     differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
     equalMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
-    NOT_COPIED,
+    NOT_COPIED_NOTICE,
     "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
     `The revision is bumped to ${revision}, and the history is compacted, so that watchers read their keys again.`,
   ];
   const run = async (): Promise<string> => {
     await requireSilence();
-    using claim = await Claim.seize(parts, standby);
+    using claim = await StandbyClaim.takeWithRetries(parts, standby);
     if (claim.notes.progress.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
-    await claim.step(
+    await claim.writeStep(
       { action: "open", revision },
       { agent: { fault: "" } },
       { kind: "opened", isSourceLost: true },
@@ -130,13 +137,15 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
 }
 
 /** Resolves to the addresses at which a server other than the standby responds, even if with an error. */
-export async function answering(
-  { source }: FollowParts,
+export async function respondingAddresses(
+  { source }: FollowDependencies,
   standby: StandbyClient,
   addresses: readonly string[],
 ): Promise<readonly string[]> {
   const ownId = await standby.etcdClusterId();
-  const answerers = await Promise.all(addresses.map((address) => answererAt(source, address, "callOnce")));
+  const answerers = await Promise.all(
+    addresses.map((address) => identifyServerAt(source, address, "callOnce")),
+  );
   return addresses.filter((_, at) => (answerers[at]?.clusterId ?? ownId) !== ownId);
 }
 
@@ -144,13 +153,13 @@ export async function answering(
  * Resolves to the addresses at which a process accepts a connection and closes it at once, as a server does if the
  * client lacks a certificate.
  */
-async function rejecting(
-  { source, clock, probePort }: FollowParts,
+async function rejectingAddresses(
+  { source, clock, probePort }: FollowDependencies,
   addresses: readonly string[],
 ): Promise<readonly string[]> {
   const rejections = addresses.map(async (address) => {
-    const endMs = clock.nowMs() + 0.9 * ANSWER_MS;
-    const hasFailed = (await answererAt(source, address, "callOnce")) === null;
+    const endMs = clock.nowMs() + 0.9 * IDENTIFY_TIMEOUT_MS;
+    const hasFailed = (await identifyServerAt(source, address, "callOnce")) === null;
     return hasFailed && clock.nowMs() < endMs && (await probePort(address)) === "open" ? [address] : [];
   });
   return (await Promise.all(rejections)).flat();

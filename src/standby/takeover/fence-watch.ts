@@ -2,14 +2,14 @@
  * Lets the agent detect that somebody has lifted the source's fence, even if the takeover command was interrupted or
  * the standby is down.
  */
-import type { Condition } from "../../backup/agent/condition.ts";
+import type { ConditionVariable } from "../../backup/agent/condition.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { alarmsOf } from "../rpc/fence.ts";
+import { corruptAlarmIds } from "../rpc/fence.ts";
 import { notesOf } from "../notes.ts";
-import type { FollowParts } from "../parts.ts";
+import type { FollowDependencies } from "../parts.ts";
 import { phaseOf } from "../phase.ts";
-import { connectSource, sourceSideOf } from "../source.ts";
+import { connectSource, sourceAccessOf } from "../source.ts";
 
 const POLL_MS = 250;
 
@@ -20,7 +20,7 @@ export class FenceWatch {
   isLifted = false;
 
   /** Polls the fence whenever the standby is in the phase "sealed". Resolves when `until` ends. */
-  async run(parts: FollowParts, fence: bigint, until: Condition): Promise<void> {
+  async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))
       if (this.state && this.#isDue())
         await this.#watch(parts, this.state, fence, until).catch(nullIfExpected);
@@ -30,14 +30,22 @@ export class FenceWatch {
     return !this.isLifted && this.state !== null && phaseOf(this.state).name === "sealed";
   }
 
-  async #watch(parts: FollowParts, state: StandbyState, fence: bigint, until: Condition): Promise<void> {
-    using source = await connectSource(sourceSideOf(parts, state), parts.clock, until);
+  async #watch(
+    parts: FollowDependencies,
+    state: StandbyState,
+    fence: bigint,
+    until: ConditionVariable,
+  ): Promise<void> {
+    using source = await connectSource(sourceAccessOf(parts, state), parts.clock, until);
     for (; this.#isDue() && !until.hasEnded(); await until.pause(POLL_MS)) {
-      if (source.clusterId !== notesOf(state).source.clusterId || (await alarmsOf(source)).includes(fence))
+      if (
+        source.clusterId !== notesOf(state).source.clusterId ||
+        (await corruptAlarmIds(source)).includes(fence)
+      )
         continue;
       parts.log.warn("the fence is lifted, so the takeover has ended: do not stop the source");
       this.isLifted = true;
-      until.changed();
+      until.notifyAll();
     }
   }
 }

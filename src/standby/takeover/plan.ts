@@ -1,38 +1,38 @@
 /** Checks the preconditions of a takeover, and describes it to the operator, before any data changes or the source is fenced. */
-import { timeText } from "../../backup/archive/coverage-text.ts";
+import { isoTimeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { latestRevision, refusal, STATUS_CALL } from "../rpc/calls.ts";
-import { Claim, type Looking } from "../claim.ts";
+import { latestRevision, followRefusal, STATUS_CALL } from "../rpc/calls.ts";
+import { StandbyClaim, type ReadOnlyFollowContext } from "../claim.ts";
 import { notesOf } from "../notes.ts";
-import { alarmsOf, fenceOf, hasOnlyFence } from "../rpc/fence.ts";
-import type { Link } from "../rpc/link.ts";
+import { corruptAlarmIds, fenceIdOf, hasOnlyFence } from "../rpc/fence.ts";
+import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
-import type { FollowParts } from "../parts.ts";
+import type { FollowDependencies } from "../parts.ts";
 import { phaseOf } from "../phase.ts";
-import { connectSource, requireSource, runningSource, sourceSideOf } from "../source.ts";
+import { connectSource, requireSource, checkFormerSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { fenceSuspendsRights, FROZEN_USERS, lacksUsers } from "../users.ts";
-import { RESTART_MS, survey, type StopCheck } from "./stop-check.ts";
+import { fenceSuspendsRights, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.ts";
+import { RESTART_WAIT_MS, probeSourceMembers, type StopCheck } from "./stop-check.ts";
 
 /** A takeover is refused if the standby needs longer than this to reach the source's current revision. */
 export const CATCH_UP_MS = 3000;
 export const POLL_MS = 100;
 
-export const NOT_COPIED =
+export const NOT_COPIED_NOTICE =
   "Not copied: the cluster id, members, alarms, limits, compactions, the times and authors of revisions, logins, and settings such as the quota.";
-export const UNCHECKED_RIGHTS =
+export const UNSAFE_FENCE_WARNING =
   "Behind a fence, etcd 3.4 and 3.5 let anybody change users and roles, and so become root.";
 
 const STEPS = [
   '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster", and fails /health.',
   "2. Copy its last revisions, leases and users. Change no users or members from now on.",
   "3. Wait until you have stopped all its members. Until then, --abort lifts the fence.",
-  `4. Open the standby when you confirm the stop, or else after ${RESTART_MS / 1000} s. That cannot be undone.`,
+  `4. Open the standby when you confirm the stop, or else after ${RESTART_WAIT_MS / 1000} s. That cannot be undone.`,
 ];
 
-export interface Plan {
+export interface TakeoverPlan {
   /** The text that the operator must confirm. It is empty if no confirmation is needed. */
   readonly lines: readonly string[];
   /**
@@ -42,16 +42,16 @@ export interface Plan {
   run(tell: (line: string) => void, ask?: (question: string) => Promise<boolean>): Promise<string>;
 }
 
-export interface Planner {
-  readonly parts: FollowParts;
+export interface TakeoverContext {
+  readonly parts: FollowDependencies;
   readonly standby: StandbyClient;
   readonly stops: StopCheck;
 }
 
 /** Returns an empty plan for a standby that has already taken over. Rejects with RaftKvError if the source runs again. */
-export async function planWhenOpen(parts: FollowParts, state: StandbyState): Promise<Plan> {
-  const problem = await runningSource(parts.source, state);
-  if (problem !== null) throw refusal(`the standby has already taken over, but ${problem}`);
+export async function planWhenOpen(parts: FollowDependencies, state: StandbyState): Promise<TakeoverPlan> {
+  const problem = await checkFormerSource(parts.source, state);
+  if (problem !== null) throw followRefusal(`the standby has already taken over, but ${problem}`);
   return { lines: [], run: async () => "The standby has already taken over." };
 }
 
@@ -60,14 +60,14 @@ export async function planWhenOpen(parts: FollowParts, state: StandbyState): Pro
  * take over.
  */
 export async function planTakeover(
-  planner: Planner,
+  planner: TakeoverContext,
   state: StandbyState,
 ): Promise<{ readonly lines: readonly string[]; readonly hasSource: boolean }> {
   const { parts, standby } = planner;
   requireIntact(state);
   const alarm = (await standby.call(STATUS_CALL, {})).errors.find((text) => text.includes("alarm"));
-  if (alarm !== undefined) throw refusal(`the standby would refuse writes: ${alarm}`);
-  const found = await connectSource(sourceSideOf(parts, state), parts.clock).catch(expectedError);
+  if (alarm !== undefined) throw followRefusal(`the standby would refuse writes: ${alarm}`);
+  const found = await connectSource(sourceAccessOf(parts, state), parts.clock).catch(expectedError);
   if (found instanceof RaftKvError)
     return { lines: await linesWithoutSource(planner, state, found), hasSource: false };
   using source = found;
@@ -75,49 +75,54 @@ export async function planTakeover(
 }
 
 async function linesWithSource(
-  planner: Planner,
+  planner: TakeoverContext,
   state: StandbyState,
-  source: Link,
+  source: ClusterLink,
 ): Promise<readonly string[]> {
   const { parts, standby, stops } = planner;
   const notes = notesOf(state);
   const { equalMs } = notes.comparison;
   await requireSource(parts, source, state);
-  const fence = fenceOf(standby.clusterId);
-  const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
+  const fence = fenceIdOf(standby.clusterId);
+  const [isFenced, revision] = [
+    (await corruptAlarmIds(source)).includes(fence),
+    await latestRevision(source),
+  ];
   // Record a lifted fence or a changed source now, because a later attempt may find the source stopped, and could not
   // see either.
   if (phaseOf(state).name === "sealed") {
     const claim = { state, notes };
-    if (!isFenced || (await hasChanged({ parts, source, claim })))
+    if (!isFenced || (await hasSourceChanged({ parts, source, claim })))
       await (
-        await Claim.seize(parts, standby)
+        await StandbyClaim.takeWithRetries(parts, standby)
       ).release({ progress: { sourceRevision: Math.max(revision, state.revision) } }, { kind: "changed" });
   }
   await hasOnlyFence(source, fence);
   if (revision < state.revision)
-    throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
+    throw followRefusal(`the standby differs: the source has gone back to revision ${revision}`);
   if (notes.users.isFrozen && !isFenced)
-    throw refusal(`${FROZEN_USERS}. Check those of the source, and then run "raftkv follow run --reload"`);
+    throw followRefusal(
+      `${FROZEN_USERS_MESSAGE}. Check those of the source, and then run "raftkv follow run --reload"`,
+    );
   // If the source is already fenced, the standby may be behind: the takeover itself copies the remaining revisions.
   if (!isFenced) await requireRevision(planner, revision);
-  const members = await survey(parts, source, notes.source.members);
+  const members = await probeSourceMembers(parts, source, notes.source.members);
   const lines = [
     `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
-    equalMs > 0 ? `They were last proven equal at ${timeText(equalMs)}.` : "They will be compared first.",
+    equalMs > 0 ? `They were last proven equal at ${isoTimeText(equalMs)}.` : "They will be compared first.",
     ...STEPS,
     ...stops.describe(members),
     members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
       'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
-    NOT_COPIED,
+    NOT_COPIED_NOTICE,
     (await fenceSuspendsRights({ parts, source }, standby)) &&
-      `${UNCHECKED_RIGHTS} No such change is copied, but after --abort the source keeps it.`,
+      `${UNSAFE_FENCE_WARNING} No such change is copied, but after --abort the source keeps it.`,
   ];
   return lines.filter((line) => line !== false);
 }
 
 async function linesWithoutSource(
-  { parts, stops }: Planner,
+  { parts, stops }: TakeoverContext,
   state: StandbyState,
   error: RaftKvError,
 ): Promise<readonly string[]> {
@@ -132,22 +137,28 @@ async function linesWithoutSource(
     throw new RaftKvError(error.code, `${error.message}. ${advice}`);
   }
   // A majority that still runs could be accepting writes that this command cannot see.
-  if (2 * (await stops.doubts(members)).filter((doubt) => doubt === "runs").length > members.length)
+  if (
+    2 * (await stops.notStoppedReasons(members)).filter((doubt) => doubt === "runs").length >
+    members.length
+  )
     throw error;
   return [
-    `The source does not answer. At ${timeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
+    `The source does not answer. At ${isoTimeText(phase.atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
     "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
     "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
     ...stops.describe(members),
-    NOT_COPIED,
+    NOT_COPIED_NOTICE,
   ];
 }
 
-async function requireRevision({ parts: { clock }, standby }: Planner, wanted: number): Promise<void> {
+async function requireRevision(
+  { parts: { clock }, standby }: TakeoverContext,
+  wanted: number,
+): Promise<void> {
   for (const endMs = clock.nowMs() + CATCH_UP_MS; ; await pause(clock, POLL_MS)) {
-    const { revision } = await standby.require();
+    const { revision } = await standby.requireState();
     if (revision >= wanted) return;
-    if (clock.nowMs() > endMs) throw behind(revision, wanted);
+    if (clock.nowMs() > endMs) throw standbyBehindError(revision, wanted);
   }
 }
 
@@ -155,13 +166,13 @@ async function requireRevision({ parts: { clock }, standby }: Planner, wanted: n
  * Resolves to whether the source has another revision, other users or new members, compared with what the standby has
  * stored. The fence does not prevent changes of users or members.
  */
-export async function hasChanged(seen: Looking): Promise<boolean> {
+export async function hasSourceChanged(seen: ReadOnlyFollowContext): Promise<boolean> {
   const { source, claim } = seen;
   if ((await latestRevision(source)) !== claim.state.revision) return true;
   return (await lacksUsers(seen)) || hasNewMember(seen);
 }
 
-export async function hasNewMember({ source, claim }: Looking): Promise<boolean> {
+export async function hasNewMember({ source, claim }: ReadOnlyFollowContext): Promise<boolean> {
   return (await advertisedMembers(source)).some(
     ({ id }) => !claim.notes.source.members.some((each) => each.id === id),
   );
@@ -170,13 +181,13 @@ export async function hasNewMember({ source, claim }: Looking): Promise<boolean>
 export function requireIntact(state: StandbyState): void {
   const { differentRevision } = notesOf(state).comparison;
   if (phaseOf(state).name === "loading")
-    throw refusal("the standby is behind: it has not finished loading a snapshot");
+    throw followRefusal("the standby is behind: it has not finished loading a snapshot");
   if (differentRevision > 0)
-    throw refusal(`the standby differs from the source at revision ${differentRevision}`);
+    throw followRefusal(`the standby differs from the source at revision ${differentRevision}`);
 }
 
-export function behind(own: number, source: number): RaftKvError {
-  return refusal(
+export function standbyBehindError(own: number, source: number): RaftKvError {
+  return followRefusal(
     `the standby is behind: it has revision ${own}, and the source ${source}. See "raftkv follow status"`,
   );
 }

@@ -9,9 +9,9 @@ import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { PortState } from "../../net/dialing/port-probe.ts";
 import type { SourceMember } from "../../net/wire/wire.ts";
-import type { Link } from "../rpc/link.ts";
-import { advertisedMembers, answererAt } from "../members.ts";
-import type { FollowParts } from "../parts.ts";
+import type { ClusterLink } from "../rpc/link.ts";
+import { advertisedMembers, identifyServerAt } from "../members.ts";
+import type { FollowDependencies } from "../parts.ts";
 
 /**
  * How long a stopping member may still serve clients. etcd closes its client ports first, renews leases on open streams
@@ -22,24 +22,24 @@ const DRAINING_MS = 15_000;
  * How long a member must stay down to count as stopped: longer than systemd, Docker and the kubelet wait before a first
  * restart.
  */
-export const RESTART_MS = 30_000;
+export const RESTART_WAIT_MS = 30_000;
 /**
  * After a member has restarted, members must stay down for this multiple of its downtime. The kubelet doubles its wait
  * each time.
  */
-const RETURN_FACTOR = 3;
+const DOWNTIME_FACTOR = 3;
 
 /**
  * Resolves to the source's members, each with the addresses that are reachable from here, and so can show later that it
  * has stopped. The members and addresses in `earlier` are kept.
  */
-export async function survey(
-  parts: FollowParts,
-  source: Link,
+export async function probeSourceMembers(
+  parts: FollowDependencies,
+  source: ClusterLink,
   earlier: readonly SourceMember[],
 ): Promise<readonly SourceMember[]> {
   const advertised = await advertisedMembers(source);
-  const seen = await Promise.all(advertised.map((member) => seenOf(parts, member)));
+  const seen = await Promise.all(advertised.map((member) => withReachableAddresses(parts, member)));
   const arePeersVisible =
     2 * seen.filter(({ peerAddresses }) => peerAddresses.length > 0).length > seen.length;
   const members = advertised.map((member, at) => {
@@ -54,9 +54,12 @@ export async function survey(
   return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];
 }
 
-async function seenOf({ source, probePort }: FollowParts, member: SourceMember): Promise<SourceMember> {
+async function withReachableAddresses(
+  { source, probePort }: FollowDependencies,
+  member: SourceMember,
+): Promise<SourceMember> {
   const [answers, ports] = await Promise.all([
-    Promise.all(member.clientAddresses.map((address) => answererAt(source, address, "call"))),
+    Promise.all(member.clientAddresses.map((address) => identifyServerAt(source, address, "call"))),
     Promise.all(member.peerAddresses.map(probePort)),
   ]);
   return {
@@ -75,7 +78,7 @@ function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): r
   return [...new Set([...member.clientAddresses, ...peers])];
 }
 
-export const DOUBTS = {
+export const NOT_STOPPED_TEXTS = {
   runs: "still accepts connections",
   draining: "may still serve open streams",
   unseen: "cannot be reached, so it needs --stopped",
@@ -83,24 +86,24 @@ export const DOUBTS = {
 } as const;
 
 /** Why a member does not count as stopped yet, or null if it does. */
-export type Doubt = keyof typeof DOUBTS | null;
+export type NotStoppedReason = keyof typeof NOT_STOPPED_TEXTS | null;
 
 export class StopCheck {
   /** Prints a message for the operator. */
   tell: (line: string) => void = () => {};
-  readonly #parts: FollowParts;
-  readonly #vouched: readonly string[];
+  readonly #parts: FollowDependencies;
+  readonly #declaredStopped: readonly string[];
   /** The time since which each member has been down, by member id. */
   readonly #closedSinceMs = new Map<string, number>();
   /** The ids of the members that were seen running after the operator's last confirmation. */
   readonly #seenRunning = new Set<string>();
   #isConfirmed = false;
-  #restartMs = RESTART_MS;
+  #restartMs = RESTART_WAIT_MS;
 
   /** `vouched`: the names or ids of the members that the operator knows to be stopped. */
-  constructor(parts: FollowParts, vouched: readonly string[]) {
+  constructor(parts: FollowDependencies, vouched: readonly string[]) {
     this.#parts = parts;
-    this.#vouched = vouched;
+    this.#declaredStopped = vouched;
   }
 
   /** Records the operator's confirmation that the members that are down now will stay down. */
@@ -114,7 +117,7 @@ export class StopCheck {
    * unknown member.
    */
   describe(members: readonly SourceMember[]): readonly string[] {
-    const unknown = this.#vouched.find(
+    const unknown = this.#declaredStopped.find(
       (each) => !members.some(({ id, name }) => each === id || each === name),
     );
     if (unknown !== undefined) {
@@ -125,7 +128,7 @@ export class StopCheck {
       );
     }
     return members.map((member) => {
-      if (this.#isVouchedFor(member))
+      if (this.#isDeclaredStopped(member))
         return `Member ${member.name} counts as stopped on your word, unless it accepts connections.`;
       const addresses = watchedAddresses(member, members).join(" and ");
       return addresses === ""
@@ -134,36 +137,38 @@ export class StopCheck {
     });
   }
 
-  doubts(members: readonly SourceMember[]): Promise<readonly Doubt[]> {
-    return Promise.all(members.map((member) => this.#doubtOf(member, watchedAddresses(member, members))));
+  notStoppedReasons(members: readonly SourceMember[]): Promise<readonly NotStoppedReason[]> {
+    return Promise.all(
+      members.map((member) => this.#notStoppedReason(member, watchedAddresses(member, members))),
+    );
   }
 
-  #isVouchedFor({ id, name }: SourceMember): boolean {
-    return this.#vouched.includes(id) || this.#vouched.includes(name);
+  #isDeclaredStopped({ id, name }: SourceMember): boolean {
+    return this.#declaredStopped.includes(id) || this.#declaredStopped.includes(name);
   }
 
-  async #doubtOf(member: SourceMember, addresses: readonly string[]): Promise<Doubt> {
+  async #notStoppedReason(member: SourceMember, addresses: readonly string[]): Promise<NotStoppedReason> {
     const { clock, probePort } = this.#parts;
     const ports = await Promise.all(addresses.map((address) => this.#portOf(member, address)));
-    if (ports.includes("open")) return this.#sawOpen(member, ports.includes("refused"));
+    if (ports.includes("open")) return this.#recordOpenPort(member, ports.includes("refused"));
     // A member whose ports neither accept nor refuse connections counts as down only if --stopped names it.
-    if (!areRefused(ports) && !this.#isVouchedFor(member)) {
+    if (!areRefused(ports) && !this.#isDeclaredStopped(member)) {
       this.#closedSinceMs.delete(member.id);
       return "unseen";
     }
     const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(member.id, clock.nowMs());
-    if (!(this.#isConfirmed || this.#isVouchedFor(member)) || this.#seenRunning.has(member.id))
+    if (!(this.#isConfirmed || this.#isDeclaredStopped(member)) || this.#seenRunning.has(member.id))
       return closedMs < this.#restartMs ? "recent" : null;
     const hasEnded = areRefused(ports) && areRefused(await Promise.all(member.peerAddresses.map(probePort)));
     return hasEnded || closedMs >= DRAINING_MS ? null : "draining";
   }
 
-  #sawOpen({ id, name }: SourceMember, isPartlyClosed: boolean): Doubt {
+  #recordOpenPort({ id, name }: SourceMember, isPartlyClosed: boolean): NotStoppedReason {
     const closedSinceMs = this.#closedSinceMs.get(id);
     if (closedSinceMs === undefined && isPartlyClosed) return "draining";
     if (closedSinceMs !== undefined) {
       const downMs = this.#parts.clock.nowMs() - closedSinceMs;
-      this.#restartMs = Math.max(this.#restartMs, RETURN_FACTOR * downMs);
+      this.#restartMs = Math.max(this.#restartMs, DOWNTIME_FACTOR * downMs);
       this.tell(
         `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
       );
@@ -180,7 +185,7 @@ export class StopCheck {
   async #portOf({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
     const port = await this.#parts.probePort(address);
     if (port !== "open" || !clientAddresses.includes(address)) return port;
-    const answerer = await answererAt(this.#parts.source, address, "callOnce");
+    const answerer = await identifyServerAt(this.#parts.source, address, "callOnce");
     return (answerer?.id || id) === id ? "open" : "unknown";
   }
 }

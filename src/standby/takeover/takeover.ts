@@ -6,76 +6,76 @@
  *   3. Watch that the source stays as it is, until all its members are stopped.
  *   4. Open the standby. An abort takes the claim first, so only one of the two succeeds.
  */
-import { Condition } from "../../backup/agent/condition.ts";
+import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { pause } from "../../base/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { countKeys, latestRevision, refusal } from "../rpc/calls.ts";
-import { Claim } from "../claim.ts";
-import { Comparison } from "../comparison.ts";
-import { continuationOf } from "../continuation.ts";
-import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "../rpc/fence.ts";
-import { correctLeases, sourceLeases } from "../leases.ts";
-import { isPassing, type Link } from "../rpc/link.ts";
-import type { FollowParts } from "../parts.ts";
+import { countKeysAtRevision, latestRevision, followRefusal } from "../rpc/calls.ts";
+import { StandbyClaim } from "../claim.ts";
+import { KeyspaceComparison } from "../comparison.ts";
+import { compareHistories } from "../continuation.ts";
+import { fenceIdOf, hasOnlyFence, setFence, refusesWrites, FENCE_INEFFECTIVE_MESSAGE } from "../rpc/fence.ts";
+import { reconcileLeases, sourceLeases } from "../leases.ts";
+import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
+import type { FollowDependencies } from "../parts.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
-import { Session } from "../session.ts";
-import { connectSource, requireSource, sourceSideOf } from "../source.ts";
+import { FollowSession } from "../session.ts";
+import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { compare } from "../upkeep.ts";
-import { doubtUsers, endFence, FROZEN_USERS, lacksUsers } from "../users.ts";
-import { answering } from "./exits.ts";
+import { compareAllKeys } from "../upkeep.ts";
+import { invalidateUsersMark, leaveTakeover, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.ts";
+import { respondingAddresses } from "./exits.ts";
 import {
-  behind,
+  standbyBehindError,
   CATCH_UP_MS,
-  hasChanged,
+  hasSourceChanged,
   hasNewMember,
   planTakeover,
   planWhenOpen,
   POLL_MS,
   requireIntact,
-  type Plan,
+  type TakeoverPlan,
 } from "./plan.ts";
-import { DOUBTS, RESTART_MS, StopCheck, survey } from "./stop-check.ts";
+import { NOT_STOPPED_TEXTS, RESTART_WAIT_MS, StopCheck, probeSourceMembers } from "./stop-check.ts";
 
 /** An agent that has seen the fence lifted records that in the standby within this time. */
-const OTHERS_MS = 1500;
+const AGENT_REPORT_WAIT_MS = 1500;
 /**
  * How long the fence may go unchecked while a majority of the source may run. An election or a restart takes less. If
  * no member can be reached, no unchecked time is tolerated.
  */
-const UNSEEN_MS = 15_000;
+const MAX_FENCE_UNCHECKED_MS = 15_000;
 
-type Ask = Parameters<Plan["run"]>[1];
+type Ask = Parameters<TakeoverPlan["run"]>[1];
 
 export class Takeover implements Disposable {
-  readonly #parts: FollowParts;
+  readonly #parts: FollowDependencies;
   readonly #standby: StandbyClient;
-  readonly #stops: StopCheck;
-  readonly #condition: Condition;
-  #source: Link | null = null;
+  readonly #stopCheck: StopCheck;
+  readonly #condition: ConditionVariable;
+  #source: ClusterLink | null = null;
   #tell: (line: string) => void = () => {};
   /** Whether this command has raised the fence, or seen it at the source. */
   #wasFenced = false;
   /** Whether the operator has been told to stop the source. */
-  #hasAsked = false;
+  #hasAskedToStop = false;
   /** For how long a majority may have served since the fence was last seen. */
-  #unseenMs = 0;
+  #fenceUncheckedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
-  constructor(parts: FollowParts, standby: StandbyClient, stopped: readonly string[]) {
+  constructor(parts: FollowDependencies, standby: StandbyClient, stopped: readonly string[]) {
     this.#parts = parts;
     this.#standby = standby;
-    this.#stops = new StopCheck(parts, stopped);
-    this.#condition = new Condition(parts.clock);
+    this.#stopCheck = new StopCheck(parts, stopped);
+    this.#condition = new ConditionVariable(parts.clock);
   }
 
   /** Resolves to the plan for the operator to confirm. Rejects with RaftKvError if the standby must not take over. */
-  async plan(): Promise<Plan> {
+  async plan(): Promise<TakeoverPlan> {
     const [parts, standby] = [this.#parts, this.#standby];
-    const state = await standby.require();
+    const state = await standby.requireState();
     if (state.isOpen) return planWhenOpen(parts, state);
-    const { lines, hasSource } = await planTakeover({ parts, standby, stops: this.#stops }, state);
+    const { lines, hasSource } = await planTakeover({ parts, standby, stops: this.#stopCheck }, state);
     return { lines, run: (tell, ask) => this.#run(tell, ask, hasSource) };
   }
 
@@ -85,24 +85,26 @@ export class Takeover implements Disposable {
   }
 
   async #run(tell: (line: string) => void, ask: Ask, hasSource: boolean): Promise<string> {
-    this.#tell = this.#stops.tell = tell;
-    if (!hasSource) await this.#pause(OTHERS_MS);
-    const state = await this.#standby.require();
+    this.#tell = this.#stopCheck.tell = tell;
+    if (!hasSource) await this.#pause(AGENT_REPORT_WAIT_MS);
+    const state = await this.#standby.requireState();
     if (state.isOpen) return (await planWhenOpen(this.#parts, state)).run(tell);
     requireIntact(state);
     if (!hasSource && phaseOf(state).name !== "sealed")
-      throw refusal("the source has changed or lost its fence before it stopped: start it again");
-    using claim = await Claim.seize(this.#parts, this.#standby);
-    this.#hasAsked = !hasSource && claim.phase.name === "sealed";
+      throw followRefusal("the source has changed or lost its fence before it stopped: start it again");
+    using claim = await StandbyClaim.takeWithRetries(this.#parts, this.#standby);
+    this.#hasAskedToStop = !hasSource && claim.phase.name === "sealed";
     const tasks = [this.#keepSealed(claim), this.#untilStopped(claim, ask)];
     try {
       await Promise.race(tasks).finally(() => this[Symbol.dispose]());
       await Promise.allSettled(tasks);
       if (claim.phase.name !== "sealed")
-        throw refusal("the source has changed just before it stopped: start it again");
-      if (this.#unseenMs > UNSEEN_MS)
-        throw refusal("the source was out of sight before it stopped, so somebody may have lifted its fence");
-      await claim.step(
+        throw followRefusal("the source has changed just before it stopped: start it again");
+      if (this.#fenceUncheckedMs > MAX_FENCE_UNCHECKED_MS)
+        throw followRefusal(
+          "the source was out of sight before it stopped, so somebody may have lifted its fence",
+        );
+      await claim.writeStep(
         { action: "open", revision: claim.state.revision },
         { agent: { fault: "" } },
         { kind: "opened", isSourceLost: false },
@@ -113,22 +115,22 @@ export class Takeover implements Disposable {
     return `The standby has taken over at revision ${claim.state.revision}. Never start the source again.`;
   }
 
-  async #requireOpenedByOther(claim: Claim, { code, message }: RaftKvError): Promise<void> {
+  async #requireOpenedByOther(claim: StandbyClaim, { code, message }: RaftKvError): Promise<void> {
     await claim.release();
     if (claim.failure?.code === "failedPrecondition") {
       const { clock } = this.#parts;
-      const read = (): Promise<StandbyState | null> => this.#standby.require().catch(nullIfExpected);
+      const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
       // A second command with --stopped may have taken the claim. Give it time to open the standby, since it may be
       // waiting for the source's streams to end.
       for (
-        const endMs = clock.nowMs() + RESTART_MS;
+        const endMs = clock.nowMs() + RESTART_WAIT_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
       )
         now = await pause(clock, POLL_MS).then(read);
       if (now?.isOpen === true) return;
       if (now !== null && now.agent !== claim.agent)
-        throw refusal(
+        throw followRefusal(
           "the takeover was aborted, or another command has taken its place: do not stop the source. Unless --abort has succeeded, it may still be fenced",
         );
     }
@@ -138,44 +140,44 @@ export class Takeover implements Disposable {
     throw new RaftKvError(code, `${message}. ${advice}`);
   }
 
-  async #keepSealed(claim: Claim): Promise<never> {
+  async #keepSealed(claim: StandbyClaim): Promise<never> {
     const parts = this.#parts;
     const { clock, patienceMs } = parts;
     for (let endMs = clock.nowMs() + patienceMs; ; await this.#pause()) {
       try {
         using source = (this.#source = await connectSource(
-          sourceSideOf(parts, claim.state),
+          sourceAccessOf(parts, claim.state),
           clock,
           this.#condition,
         ));
         await this.#requireContinuation(source, claim);
-        const running = new Session({ parts, source, claim }).run(
+        const running = new FollowSession({ parts, source, claim }).run(
           async () => {},
           (session) => this.#seal(session),
         );
         await running.finally(() => (endMs = clock.nowMs() + patienceMs));
       } catch (error) {
-        const isExpected = this.#hasAsked || clock.nowMs() < endMs;
-        if (!isPassing(error) || claim.failure !== null || !isExpected) throw error;
+        const isExpected = this.#hasAskedToStop || clock.nowMs() < endMs;
+        if (!isTransientFailure(error) || claim.failure !== null || !isExpected) throw error;
       }
     }
   }
 
-  async #requireContinuation(source: Link, claim: Claim): Promise<void> {
+  async #requireContinuation(source: ClusterLink, claim: StandbyClaim): Promise<void> {
     await requireSource(this.#parts, source, claim.state);
     if ((await latestRevision(source)) !== claim.state.revision) await this.#unseal(claim);
     if (claim.phase.name === "sealed" && this.#wasFenced) return;
-    const verdict = await continuationOf(source, claim);
+    const verdict = await compareHistories(source, claim);
     if (verdict === "continued") return claim.observe({ kind: "continued" });
     await this.#unseal(claim);
-    throw refusal(
+    throw followRefusal(
       `the standby ${verdict === "compacted" ? "is behind" : "differs from"} the source: see "raftkv follow status"`,
     );
   }
 
-  async #seal(session: Session): Promise<never> {
+  async #seal(session: FollowSession): Promise<never> {
     const { source, claim } = session;
-    const fence = fenceOf(this.#standby.clusterId);
+    const fence = fenceIdOf(this.#standby.clusterId);
     for (let isFirst = !this.#wasFenced; ; isFirst = false) {
       const atMs = claim.timeMs;
       if (!(await hasOnlyFence(source, fence))) {
@@ -186,31 +188,32 @@ export class Takeover implements Disposable {
       this.#wasFenced = true;
       if (!(await refusesWrites(source))) {
         await this.#unseal(claim);
-        throw refusal(FENCE_IS_OFF);
+        throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
       }
-      if (await hasChanged(session)) await this.#unseal(claim);
+      if (await hasSourceChanged(session)) await this.#unseal(claim);
       // The first round always copies, because the fence may have been lifted for a while before this command began.
       if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
       else claim.observe({ kind: "copied", atMs });
-      this.#unseenMs = 0;
+      this.#fenceUncheckedMs = 0;
       if (claim.phase.name === "sealed") this.#askToStop(claim);
       await session.pause(POLL_MS);
     }
   }
 
   /** Fences the source. All slow work is done first, because clients cannot write once the source is fenced. */
-  async #raiseFence(session: Session, fence: bigint): Promise<void> {
+  async #raiseFence(session: FollowSession, fence: bigint): Promise<void> {
     const { parts, source, claim } = session;
-    await endFence(session);
+    await leaveTakeover(session);
     if (this.#wasFenced)
-      throw refusal("somebody has lifted the fence, so the takeover has ended: do not stop the source");
-    if (claim.notes.comparison.equalMs === 0) await compare(session);
+      throw followRefusal("somebody has lifted the fence, so the takeover has ended: do not stop the source");
+    if (claim.notes.comparison.equalMs === 0) await compareAllKeys(session);
     requireIntact(claim.state);
-    doubtUsers(session);
+    invalidateUsersMark(session);
     await session.copyUsers("final");
-    const members = await survey(parts, source, []);
+    const members = await probeSourceMembers(parts, source, []);
     const revision = await session.sourceRevision();
-    if (!(await session.reaches(revision, CATCH_UP_MS))) throw behind(claim.state.revision, revision);
+    if (!(await session.waitForRevision(revision, CATCH_UP_MS)))
+      throw standbyBehindError(claim.state.revision, revision);
     // Check the users once more: after fencing, a legitimate change cannot be told from one that bypassed permission
     // checks.
     if (await lacksUsers(session)) await session.copyUsers("final");
@@ -220,60 +223,63 @@ export class Takeover implements Disposable {
     this.#tell("The source is fenced.");
   }
 
-  async #copyRest(session: Session, fence: bigint): Promise<void> {
+  async #copyRest(session: FollowSession, fence: bigint): Promise<void> {
     const { parts, source, claim } = session;
     claim.observe({ kind: "fencing" });
     const revision = await session.sourceRevision();
-    await session.reaches(revision);
+    await session.waitForRevision(revision);
     const leases = await sourceLeases(source, new Map());
     const hasLeases =
-      (await correctLeases(source, claim, leases)) || (await correctLeases(source, claim, leases));
+      (await reconcileLeases(source, claim, leases)) || (await reconcileLeases(source, claim, leases));
     await session.copyUsers("final");
     if (await hasNewMember(session))
-      claim.note({ source: { members: await survey(parts, source, claim.notes.source.members) } });
+      claim.updateNotes({
+        source: { members: await probeSourceMembers(parts, source, claim.notes.source.members) },
+      });
     const isEqual =
       hasLeases &&
-      (await countKeys(source, revision)) === (await countKeys(this.#standby, revision)) &&
-      (await new Comparison(source, this.#standby).isEqual(revision, "first"));
-    const isStill = (await hasOnlyFence(source, fence)) && !(await hasChanged(session));
-    if (!isStill || session.received > revision) return this.#unseal(claim);
+      (await countKeysAtRevision(source, revision)) ===
+        (await countKeysAtRevision(this.#standby, revision)) &&
+      (await new KeyspaceComparison(source, this.#standby).isEqual(revision, "first"));
+    const isUnchanged = (await hasOnlyFence(source, fence)) && !(await hasSourceChanged(session));
+    if (!isUnchanged || session.receivedRevision > revision) return this.#unseal(claim);
     if (isEqual) await claim.save({}, { kind: "copied", atMs: claim.timeMs });
     else await claim.save({ comparison: { differentRevision: revision } }, { kind: "changed" });
     requireIntact(claim.state);
   }
 
-  async #unseal(claim: Claim): Promise<void> {
-    if (this.#hasAsked) this.#tell("Wait: the source has changed, and must keep running.");
-    this.#hasAsked = false;
+  async #unseal(claim: StandbyClaim): Promise<void> {
+    if (this.#hasAskedToStop) this.#tell("Wait: the source has changed, and must keep running.");
+    this.#hasAskedToStop = false;
     await claim.save({}, { kind: "changed" });
   }
 
-  #askToStop({ state, notes }: Claim): void {
-    if (this.#hasAsked) return;
-    this.#hasAsked = true;
-    if (notes.users.isFrozen) this.#tell(`Not copied: ${FROZEN_USERS}.`);
+  #askToStop({ state, notes }: StandbyClaim): void {
+    if (this.#hasAskedToStop) return;
+    this.#hasAskedToStop = true;
+    if (notes.users.isFrozen) this.#tell(`Not copied: ${FROZEN_USERS_MESSAGE}.`);
     this.#tell(
       `The standby has everything, up to revision ${state.revision}. Stop every member of the source now, so that it stays stopped.`,
     );
   }
 
-  async #untilStopped(claim: Claim, ask: Ask): Promise<void> {
+  async #untilStopped(claim: StandbyClaim, ask: Ask): Promise<void> {
     const { clock, source } = this.#parts;
     for (let [told, hasOffered] = ["", false]; ;) {
       const startMs = clock.nowMs();
       await this.#pause();
       if (claim.failure !== null) throw claim.failure;
-      if (!this.#hasAsked) continue;
+      if (!this.#hasAskedToStop) continue;
       const { members } = claim.notes.source;
-      const doubts = await this.#stops.doubts(members);
+      const doubts = await this.#stopCheck.notStoppedReasons(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
       if (2 * mayServe.length > members.length)
-        this.#unseenMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
+        this.#fenceUncheckedMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
       let texts = doubts.flatMap((doubt, at) =>
-        doubt === null ? [] : `${members[at]?.name} ${DOUBTS[doubt]}`,
+        doubt === null ? [] : `${members[at]?.name} ${NOT_STOPPED_TEXTS[doubt]}`,
       );
       if (texts.length === 0)
-        texts = (await answering(this.#parts, this.#standby, source.addresses)).map(
+        texts = (await respondingAddresses(this.#parts, this.#standby, source.addresses)).map(
           (address) => `${address} still answers`,
         );
       if (texts.length === 0 && members === claim.notes.source.members) return;
@@ -285,12 +291,13 @@ export class Takeover implements Disposable {
     }
   }
 
-  async #offerConfirmation({ notes }: Claim, ask: Ask): Promise<void> {
-    const wait = `The standby opens when the source has been down for ${RESTART_MS / 1000} s.`;
+  async #offerConfirmation({ notes }: StandbyClaim, ask: Ask): Promise<void> {
+    const wait = `The standby opens when the source has been down for ${RESTART_WAIT_MS / 1000} s.`;
     const names = notes.source.members.map(({ name }) => name).join();
     if (ask === undefined)
       this.#tell(`${wait} If nothing can restart it, a second command with --stopped ${names} opens it now.`);
-    else if (await ask(`${wait} Open it now, because nothing can restart the source?`)) this.#stops.confirm();
+    else if (await ask(`${wait} Open it now, because nothing can restart the source?`))
+      this.#stopCheck.confirm();
   }
 
   async #pause(ms: number = POLL_MS): Promise<void> {

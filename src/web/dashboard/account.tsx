@@ -1,15 +1,15 @@
 import { useRef } from "preact/hooks";
 import { Alert } from "./alert.tsx";
-import { hasToken, logIn, logOut, type Rights } from "./api.ts";
+import { hasToken, logIn, logOut, type ViewerRights } from "./api.ts";
 import { useAction } from "./hooks.ts";
 
 interface AccountProps {
-  readonly rights: Rights;
+  readonly rights: ViewerRights;
   readonly onChange: () => void;
 }
 
 /** Shows the user, and logs in and out. A user with a certificate can log in as another one. */
-export function Account({ rights: { user, authEnabled }, onChange }: AccountProps) {
+export function AccountMenu({ rights: { user, authEnabled }, onChange }: AccountProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const { isRunning, error, run } = useAction();
   const isLoggedIn = user !== "" && hasToken();

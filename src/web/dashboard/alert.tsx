@@ -2,7 +2,7 @@ import { createContext } from "preact";
 import { useContext } from "preact/hooks";
 
 /** Why the cluster cannot serve calls; null if it can. The top of the page shows it. */
-export const Outage = createContext<string | null>(null);
+export const OutageContext = createContext<string | null>(null);
 
 interface AlertProps {
   readonly error: string | null;
@@ -10,7 +10,7 @@ interface AlertProps {
 
 /** Shows a failure, and the outage that may have caused it. */
 export function Alert({ error }: AlertProps) {
-  const outage = useContext(Outage);
+  const outage = useContext(OutageContext);
   return error === null ? null : (
     <p class="notice bad" role="alert">
       {error}
@@ -21,5 +21,5 @@ export function Alert({ error }: AlertProps) {
 
 /** Shows the error of a background read, except during an outage: then all reads fail, and their errors would hide the cause. */
 export function RetryAlert({ error }: AlertProps) {
-  return useContext(Outage) === null ? <Alert error={error} /> : null;
+  return useContext(OutageContext) === null ? <Alert error={error} /> : null;
 }

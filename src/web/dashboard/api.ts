@@ -1,5 +1,5 @@
 /** Calls the JSON gateway of the frontend or member that has served the page. */
-import { meaningIn } from "../../client-core/meaning.ts";
+import { classifyError } from "../../client-core/meaning.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { explanationOf } from "../../net/wire/etcd-errors.ts";
@@ -10,7 +10,7 @@ import { messageOf } from "./format.ts";
  * The sessionStorage key of the login token. A cookie is not used, because it would also be sent to all other ports of
  * the host.
  */
-const TOKEN = "raftkv-token";
+const TOKEN_STORAGE_KEY = "raftkv-token";
 
 const TIMEOUT_MS = 40_000;
 
@@ -19,13 +19,13 @@ interface ErrorJson {
   readonly message?: string;
 }
 
-export interface Rights extends Omit<CallerRights, "permissions"> {
+export interface ViewerRights extends Omit<CallerRights, "permissions"> {
   readonly permissions: readonly Permission[];
 }
 
 /** Resolves when the response begins. Rejects with a message for the user, whose cause is the gRPC status. */
 export async function post(path: string, request: object, signal: AbortSignal): Promise<Response> {
-  const token = sessionStorage.getItem(TOKEN);
+  const token = sessionStorage.getItem(TOKEN_STORAGE_KEY);
   const headers = token === null ? {} : { authorization: token };
   const response = await fetch(`/v3/${path}`, {
     method: "POST",
@@ -52,11 +52,11 @@ export async function call<Answer>(
 }
 
 /** Makes a call that writes. The message of a failure says if the write may have taken effect. */
-export async function write<Answer>(path: string, request: object): Promise<Answer> {
+export async function callWrite<Answer>(path: string, request: object): Promise<Answer> {
   try {
     return await call<Answer>(path, request);
   } catch (error) {
-    const meaning = meaningIn(error);
+    const meaning = classifyError(error);
     if (meaning !== null && meaning.code !== "unavailable") throw error;
     throw new Error(
       `${messageOf(error).replace(/\.$/, "")}. It is unknown whether the change takes effect.`,
@@ -66,15 +66,14 @@ export async function write<Answer>(path: string, request: object): Promise<Answ
 }
 
 /** Changes the cluster. Rejects if the reply has an error. */
-export async function manage<M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership">(
-  method: M,
-  request: ServiceRpcs["FrontEnd"][M]["request"],
-): Promise<void> {
+export async function manageCluster<
+  M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership",
+>(method: M, request: ServiceRpcs["FrontEnd"][M]["request"]): Promise<void> {
   const { error } = await call<WireReply>(`raftkv/${method}`, request);
   if (error !== "") throw new Error(error);
 }
 
-export async function fetchRights(): Promise<Rights> {
+export async function fetchRights(): Promise<ViewerRights> {
   const rights = await call<AsJson<CallerRights>>("raftkv/WhoAmI");
   const permissions = rights.permissions.map(({ start, end, access }) => {
     return { range: { start: atob(start), end: end === "" ? null : atob(end) }, access };
@@ -84,13 +83,13 @@ export async function fetchRights(): Promise<Rights> {
 
 export async function logIn(name: string, password: string): Promise<void> {
   const { token } = await call<{ readonly token: string }>("auth/authenticate", { name, password });
-  sessionStorage.setItem(TOKEN, token);
+  sessionStorage.setItem(TOKEN_STORAGE_KEY, token);
 }
 
 export function logOut(): void {
-  sessionStorage.removeItem(TOKEN);
+  sessionStorage.removeItem(TOKEN_STORAGE_KEY);
 }
 
 export function hasToken(): boolean {
-  return sessionStorage.getItem(TOKEN) !== null;
+  return sessionStorage.getItem(TOKEN_STORAGE_KEY) !== null;
 }

@@ -1,22 +1,22 @@
 import { clusterNotes, type Problem } from "../../health/problems.ts";
-import type { Rights } from "./api.ts";
+import type { ViewerRights } from "./api.ts";
 import { Charts } from "./charts/charts.tsx";
 import { queryOf, type Period } from "./charts/period.ts";
-import { EventList } from "./events/event-list.tsx";
+import { EventsCard } from "./events/event-list.tsx";
 import { stoppedAt, useJournal } from "./events/journal.ts";
 import { formatMinute, formatMoment } from "./format.ts";
 import { healthOf } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import { archivesOf, archiveText } from "../../health/archives.ts";
-import { memberName, byName } from "../../health/naming.ts";
+import { memberName, namingByName } from "../../health/naming.ts";
 import { NO_FLAGS } from "../../health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** Whether the last status poll has failed, so that the view shows old data. */
   readonly isStale: boolean;
   readonly problems: readonly Problem[];
-  readonly rights: Rights;
+  readonly rights: ViewerRights;
   readonly period: Period;
 }
 
@@ -36,7 +36,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
       text: `${memberName(members, serverId)} was stopped cleanly at ${formatMoment(stoppedMs)}. Start it.`,
     };
   };
-  const notes = isStale ? [] : clusterNotes(members, NO_FLAGS, byName(members));
+  const notes = isStale ? [] : clusterNotes(members, NO_FLAGS, namingByName(members));
   const archives = isStale ? [] : archivesOf(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
@@ -77,7 +77,7 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
         </p>
       )}
       <div class="stack past">
-        <EventList {...journal} />
+        <EventsCard {...journal} />
         <Charts names={members} period={period} events={events}>
           {period.atMs === null ? (
             <span class="grow muted small">Select a time in a chart to see who caused the load.</span>

@@ -23,7 +23,8 @@ export function formatDuration(ms: number): string {
   return `${formatRounded(Number((ms / size).toFixed(2)))} ${unit}`;
 }
 
-export const formatTime = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" }).format;
+export const formatTimeOfDay = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" })
+  .format;
 
 export const formatMinute = new Intl.DateTimeFormat("en", { timeStyle: "short", hourCycle: "h23" }).format;
 
@@ -32,7 +33,7 @@ const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 /** Formats a date and time, without the date if it is today. */
 export function formatMoment(timeMs: number): string {
   const day = formatDay(timeMs);
-  return day === formatDay(Date.now()) ? formatTime(timeMs) : `${day}, ${formatTime(timeMs)}`;
+  return day === formatDay(Date.now()) ? formatTimeOfDay(timeMs) : `${day}, ${formatTimeOfDay(timeMs)}`;
 }
 
 export function formatKeyCount(count: number): string {
@@ -67,11 +68,11 @@ export function escaped(bytes: ByteString): string {
 }
 
 /** Returns the bytes as text, or else with escapes. */
-export function readable(bytes: ByteString): string {
+export function displayText(bytes: ByteString): string {
   return editableText(bytes) ?? escaped(bytes);
 }
 
 /** Returns the beginning of a value, which may have megabytes. It is not cut inside of a character. */
 export function preview(value: ByteString): string {
-  return readable(/^.{0,160}[\x80-\xbf]{0,3}/s.exec(value)?.[0] ?? "");
+  return displayText(/^.{0,160}[\x80-\xbf]{0,3}/s.exec(value)?.[0] ?? "");
 }

@@ -3,8 +3,8 @@ import { useEffect, useState } from "preact/hooks";
 import { clusterProblems } from "../../health/problems.ts";
 import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Header } from "../shared/header.tsx";
-import { Account } from "./account.tsx";
-import { Alert, Outage } from "./alert.tsx";
+import { AccountMenu } from "./account.tsx";
+import { Alert, OutageContext } from "./alert.tsx";
 import { call, fetchRights } from "./api.ts";
 import { periodOf } from "./charts/period.ts";
 import { ClusterView } from "./cluster-view.tsx";
@@ -13,7 +13,7 @@ import { KeysView } from "./keys/keys-view.tsx";
 import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { ProblemList } from "./problem-list.tsx";
-import { byName } from "../../health/naming.ts";
+import { namingByName } from "../../health/naming.ts";
 import { NO_FLAGS } from "../../health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
@@ -50,7 +50,7 @@ function Dashboard() {
 
   const problems =
     status?.clusterId && error === null
-      ? clusterProblems(status.members, null, undefined, NO_FLAGS, byName(status.members))
+      ? clusterProblems(status.members, null, undefined, NO_FLAGS, namingByName(status.members))
       : [];
   const leaderless = problems.find(({ kind }) => kind === "noMajority" || kind === "noLeader");
 
@@ -67,9 +67,9 @@ function Dashboard() {
   };
 
   return (
-    <Outage.Provider value={error ?? leaderless?.text ?? null}>
+    <OutageContext.Provider value={error ?? leaderless?.text ?? null}>
       <Header current={view}>
-        {rights !== null && <Account rights={rights} onChange={refreshRights} />}
+        {rights !== null && <AccountMenu rights={rights} onChange={refreshRights} />}
       </Header>
       <main class={error === null ? "" : "stale"}>
         <Alert error={error ?? (rights === null ? rightsError : null)} />
@@ -78,7 +78,7 @@ function Dashboard() {
         )}
         {content()}
       </main>
-    </Outage.Provider>
+    </OutageContext.Provider>
   );
 }
 

@@ -3,7 +3,7 @@ import { canVote, spareVoters } from "../../health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
-import { manage } from "./api.ts";
+import { manageCluster } from "./api.ts";
 import { formatCount, formatDuration } from "./format.ts";
 import type { Tone } from "./health.ts";
 import { useAction } from "./hooks.ts";
@@ -100,7 +100,7 @@ function Controls({ status, member, onChange }: ServerProps) {
   const { isRunning, error, run } = useAction();
   const leaderId = leaderOf(status);
 
-  const start = (): Promise<void> => manage("StartServer", { arg: id });
+  const start = (): Promise<void> => manageCluster("StartServer", { arg: id });
   const stop = async (kill: boolean): Promise<void> => {
     const isNeeded = canVote(member) && spareVoters(status.members) === 0;
     if (
@@ -110,7 +110,7 @@ function Controls({ status, member, onChange }: ServerProps) {
       )
     )
       return;
-    await manage("StopServer", { id, kill });
+    await manageCluster("StopServer", { id, kill });
   };
 
   const button = (label: string, title: string, work: () => Promise<void>, style = "") => (
@@ -142,7 +142,7 @@ function Controls({ status, member, onChange }: ServerProps) {
           leaderId !== null &&
           leaderId !== id &&
           button("Make leader", "Transfer leadership to this member.", () =>
-            manage("TransferLeadership", { to: id }),
+            manageCluster("TransferLeadership", { to: id }),
           )}
       </div>
       <Alert error={error} />

@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
-import { summaryOf } from "../../sim/playback/summary.ts";
+import { describeClusterState } from "../../sim/playback/summary.ts";
 import { Diagram, type DiagramActions } from "./diagram.tsx";
 import { Logs } from "./logs.tsx";
 import { MessageLegend, MessageList } from "./messages.tsx";
@@ -32,7 +32,7 @@ export function Board({ playback, position, actions, panel, children }: BoardPro
       <div class="column">
         <section class="card stack" aria-label="Cluster">
           <p class="summary" role="status">
-            {summaryOf(moment)}
+            {describeClusterState(moment)}
           </p>
           <Diagram moment={moment} places={player.recording.servers.length} actions={actions} />
           <MessageLegend />

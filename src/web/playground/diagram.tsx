@@ -1,5 +1,10 @@
 /** The servers on a circle, their links, and the messages on the links. */
-import { isCut, type Moment, type RecordedMessage, type ServerState } from "../../sim/playback/recording.ts";
+import {
+  isCut,
+  type PlaybackFrame,
+  type RecordedMessage,
+  type RecordedServerState,
+} from "../../sim/playback/recording.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { MessageMark } from "./messages.tsx";
 import { ROLE_NAMES, termClass } from "./names.ts";
@@ -9,9 +14,9 @@ const MARGIN = 75;
 const SERVER_RADIUS = 27;
 const TIMER_RADIUS = 33;
 /** Messages start and end this far from the centre of a server. */
-const EDGE = 44;
+const MESSAGE_INSET = 44;
 /** Messages keep to the right of their link, so that the two directions do not overlap. */
-const LANE = 8;
+const LANE_OFFSET = 8;
 /** The most messages that are drawn. A simulated run can have hundreds in flight. */
 const MAX_MESSAGES = 120;
 
@@ -22,7 +27,7 @@ export interface DiagramActions {
 }
 
 interface DiagramProps {
-  readonly moment: Moment;
+  readonly moment: PlaybackFrame;
   /** The number of positions on the circle: one per server, including servers that join later. */
   readonly places: number;
   readonly actions: DiagramActions | undefined;
@@ -36,7 +41,7 @@ interface Point {
 export function Diagram(props: DiagramProps) {
   const { servers } = props.moment;
   const half = circleRadius(props.places) + MARGIN;
-  const points = Array.from({ length: props.places }, (_, id) => placeOf(id, props.places));
+  const points = Array.from({ length: props.places }, (_, id) => serverPosition(id, props.places));
   const lowest = Math.max(0, ...points.map(({ y }) => y));
   return (
     <svg
@@ -65,15 +70,15 @@ function circleRadius(places: number): number {
 }
 
 /** Returns a server's position. A negative id stands for the scenario's script, whose requests come from the centre. */
-function placeOf(id: MemberId, places: number): Point {
+function serverPosition(id: MemberId, places: number): Point {
   if (id < 0) return { x: 0, y: 0 };
   const angle = (2 * Math.PI * id) / places;
   return { x: circleRadius(places) * Math.sin(angle), y: -circleRadius(places) * Math.cos(angle) };
 }
 
 /** Returns the distance between two servers, and coordinates in which the x axis leads from one to the other. */
-function wayOf(from: MemberId, to: MemberId, places: number) {
-  const [a, b] = [placeOf(from, places), placeOf(to, places)];
+function linkGeometry(from: MemberId, to: MemberId, places: number) {
+  const [a, b] = [serverPosition(from, places), serverPosition(to, places)];
   const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
   return {
     length: Math.hypot(b.x - a.x, b.y - a.y),
@@ -92,7 +97,7 @@ function Link({
   const [from, to] = isCut(moment, a, b) ? [a, b] : [b, a];
   const works = !isCut(moment, from, to);
   const isOneWay = !works && !isCut(moment, to, from);
-  const { length, transform } = wayOf(from, to, places);
+  const { length, transform } = linkGeometry(from, to, places);
   const name = isOneWay ? `The link from S${from} to S${to}` : `The link between S${a} and S${b}`;
   // Links need no keyboard focus: keyboard users cut them in the panel of the selected server.
   return (
@@ -107,9 +112,9 @@ function Link({
       )}
       {actions && (
         <rect
-          x={EDGE}
+          x={MESSAGE_INSET}
           y={-11}
-          width={length - 2 * EDGE}
+          width={length - 2 * MESSAGE_INSET}
           height={22}
           onClick={() => actions.onLink(a, b, !works)}
         />
@@ -118,9 +123,14 @@ function Link({
   );
 }
 
-function Server({ moment, places, actions, server }: DiagramProps & { readonly server: ServerState }) {
+function Server({
+  moment,
+  places,
+  actions,
+  server,
+}: DiagramProps & { readonly server: RecordedServerState }) {
   const { id, role, term, timer } = server;
-  const { x, y } = placeOf(id, places);
+  const { x, y } = serverPosition(id, places);
   const detail = server.remark ?? voteText(server, moment);
   const isAbove = y < -1;
   const button = actions && {
@@ -170,8 +180,8 @@ function Server({ moment, places, actions, server }: DiagramProps & { readonly s
 
 /** Returns a candidate's vote count, or the vote of a follower that knows no leader yet; otherwise null. */
 function voteText(
-  { id, role, term, votedFor, leaderId, voters }: ServerState,
-  { servers }: Moment,
+  { id, role, term, votedFor, leaderId, voters }: RecordedServerState,
+  { servers }: PlaybackFrame,
 ): string | null {
   if (role === "candidate") {
     const votes = servers.filter((voter) => voter.term === term && voter.votedFor === id);
@@ -187,9 +197,9 @@ function Messages({ moment, places }: DiagramProps) {
   );
   const draw = (message: RecordedMessage, nth: number) => {
     const { from, to, sentAt, endsAt, isLost, text } = message;
-    const { length, degrees, transform } = wayOf(from, to, places);
+    const { length, degrees, transform } = linkGeometry(from, to, places);
     const share = ((moment.at - sentAt) / (endsAt - sentAt)) * (isLost ? 0.5 : 1);
-    const place = `translate(${EDGE + share * (length - 2 * EDGE)} ${LANE * (1 + 1.5 * Math.min(nth, 3))})`;
+    const place = `translate(${MESSAGE_INSET + share * (length - 2 * MESSAGE_INSET)} ${LANE_OFFSET * (1 + 1.5 * Math.min(nth, 3))})`;
     return (
       <g transform={`${transform} ${place}`}>
         <title>{text}</title>

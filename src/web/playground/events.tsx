@@ -1,7 +1,7 @@
 import { useMemo } from "preact/hooks";
 import type { Player } from "../../sim/playback/player.ts";
 import { countUntil, type RecordedEvent, type Timed } from "../../sim/playback/recording.ts";
-import { timeText } from "./names.ts";
+import { playbackTimeText } from "./names.ts";
 
 const MAX_LISTED = 60;
 
@@ -24,7 +24,7 @@ export function Events({ events, player }: EventsProps) {
             .toReversed()
             .map(({ at, value }) => (
               <li key={value}>
-                <span class="muted time">{timeText(at)}</span>
+                <span class="muted time">{playbackTimeText(at)}</span>
                 <span>{value.text}</span>
               </li>
             ))}

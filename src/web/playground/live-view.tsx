@@ -1,11 +1,16 @@
 import { useState } from "preact/hooks";
 import { LiveCluster } from "../../sim/playback/live-cluster.ts";
 import { Player } from "../../sim/playback/player.ts";
-import { isCut, leaderOf, type Moment, type ServerState } from "../../sim/playback/recording.ts";
+import {
+  isCut,
+  leaderInFrame,
+  type PlaybackFrame,
+  type RecordedServerState,
+} from "../../sim/playback/recording.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
-import { ROLE_NAMES, timeText } from "./names.ts";
+import { ROLE_NAMES, playbackTimeText } from "./names.ts";
 import { REDUCED_MOTION, usePlayback } from "./use-playback.ts";
 
 /** With this seed the first election comes soon and has a single candidate. */
@@ -13,7 +18,7 @@ const FIRST_SEED = 26;
 
 interface ControlProps {
   readonly live: LiveCluster;
-  readonly moment: Moment;
+  readonly moment: PlaybackFrame;
   /** Runs an action on the cluster. If the user has rewound, playback first jumps to the end. */
   readonly act: (action: () => void) => void;
 }
@@ -37,7 +42,7 @@ export function LiveView() {
     });
   const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLink(a, b, works));
   const controls = { live, moment, act };
-  const leader = leaderOf(moment);
+  const leader = leaderInFrame(moment);
   const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % moment.servers.length);
   const server = moment.servers[selected];
   const panel = (
@@ -61,7 +66,7 @@ export function LiveView() {
   return (
     <Board
       playback={playback}
-      position={timeText(moment.at)}
+      position={playbackTimeText(moment.at)}
       actions={{ selected, onSelect, onLink }}
       panel={panel}
     >
@@ -136,7 +141,12 @@ function WriteForm({ live, moment, act }: ControlProps) {
   );
 }
 
-function ServerControls({ live, moment, act, server }: ControlProps & { readonly server: ServerState }) {
+function ServerControls({
+  live,
+  moment,
+  act,
+  server,
+}: ControlProps & { readonly server: RecordedServerState }) {
   const { id, role, term, votedFor, commitIndex, baseIndex, timer } = server;
   const isDown = role === "down";
   const facts = {

@@ -1,5 +1,10 @@
 import { useLayoutEffect, useRef } from "preact/hooks";
-import { logOf, type RecordedEntry, type Recording, type ServerState } from "../../sim/playback/recording.ts";
+import {
+  logOf,
+  type RecordedEntry,
+  type Recording,
+  type RecordedServerState,
+} from "../../sim/playback/recording.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { termClass } from "./names.ts";
 
@@ -8,7 +13,7 @@ const MAX_COLUMNS = 40;
 
 interface LogsProps {
   readonly recording: Recording;
-  readonly servers: readonly ServerState[];
+  readonly servers: readonly RecordedServerState[];
 }
 
 /** The ends of all logs, with one column per index, as in the figures of the Raft paper. */
@@ -80,7 +85,7 @@ export function Logs({ recording, servers }: LogsProps) {
   );
 }
 
-function cell(server: ServerState, index: LogIndex, entry: RecordedEntry | undefined) {
+function cell(server: RecordedServerState, index: LogIndex, entry: RecordedEntry | undefined) {
   if (index <= server.baseIndex) return <div class="entry discarded" role="img" aria-label="in snapshot" />;
   if (entry === undefined) return <div class="entry" />;
   const durability = index <= server.durableIndex ? "saved" : "unsaved";

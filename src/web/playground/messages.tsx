@@ -2,10 +2,10 @@ import type { RecordedMessage } from "../../sim/playback/recording.ts";
 
 const MAX_LISTED = 40;
 
-type Look = Pick<RecordedMessage, "topic" | "kind">;
+type MessageStyle = Pick<RecordedMessage, "topic" | "kind">;
 
 /** The SVG path of each message's icon, so that messages differ in shape as well as in colour. */
-const SIGNS = {
+const ICON_PATHS = {
   vote: "M-2.5-2a2.5 2.5 0 1 1 3.5 2.2Q0 .7 0 1.6M0 4.2v.1",
   heartbeat: "",
   entries: "M-3.5-3h7m-7 3h7m-7 3h7",
@@ -14,7 +14,7 @@ const SIGNS = {
   refused: "M-2.5-2.5l5 5m0-5-5 5",
 };
 
-const LEGEND: Readonly<Record<string, Look>> = {
+const LEGEND: Readonly<Record<string, MessageStyle>> = {
   "vote request": { topic: "vote", kind: "request" },
   entries: { topic: "entries", kind: "request" },
   heartbeat: { topic: "heartbeat", kind: "request" },
@@ -23,17 +23,17 @@ const LEGEND: Readonly<Record<string, Look>> = {
   no: { topic: "heartbeat", kind: "refused" },
 };
 
-export function MessageMark({ topic, kind }: Look) {
+export function MessageMark({ topic, kind }: MessageStyle) {
   const requestRadius = topic === "heartbeat" ? 4 : 8;
   return (
     <g class={`message ${topic} ${kind}`}>
       <circle r={kind === "request" ? requestRadius : 6.5} />
-      <path d={SIGNS[kind === "request" ? topic : kind]} />
+      <path d={ICON_PATHS[kind === "request" ? topic : kind]} />
     </g>
   );
 }
 
-function MessageIcon(look: Look) {
+function MessageIcon(look: MessageStyle) {
   return (
     <svg class="icon" viewBox="-9 -9 18 18" aria-hidden="true">
       <MessageMark {...look} />

@@ -1,9 +1,9 @@
-import type { ServerState } from "../../sim/playback/recording.ts";
+import type { RecordedServerState } from "../../sim/playback/recording.ts";
 import type { Term } from "../../engine/raft/entry.ts";
 
 const TERM_COLOURS = 6;
 
-export const ROLE_NAMES: Readonly<Record<ServerState["role"], string>> = {
+export const ROLE_NAMES: Readonly<Record<RecordedServerState["role"], string>> = {
   follower: "follower",
   preCandidate: "pre-candidate",
   candidate: "candidate",
@@ -16,6 +16,6 @@ export function termClass(term: Term): string {
   return `term-${term === 0 ? 0 : 1 + ((term - 1) % TERM_COLOURS)}`;
 }
 
-export function timeText(ms: number): string {
+export function playbackTimeText(ms: number): string {
   return `${(ms / 1000).toFixed(3)} s`;
 }

@@ -3,7 +3,7 @@ import { Player } from "../../sim/playback/player.ts";
 import { SIMULATION_PATH, type Recording, type SimulationRecording } from "../../sim/playback/recording.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
-import { termClass, timeText } from "./names.ts";
+import { termClass, playbackTimeText } from "./names.ts";
 import { usePlayback } from "./use-playback.ts";
 
 /** Loads and shows the run of `raftkv simulate --seed N --open`. */
@@ -96,7 +96,7 @@ function Run({ seed, violation, recording }: SimulationRecording) {
     </section>
   );
   return (
-    <Board playback={playback} position={timeText(player.at)} panel={panel}>
+    <Board playback={playback} position={playbackTimeText(player.at)} panel={panel}>
       <Events events={events} player={player} />
     </Board>
   );

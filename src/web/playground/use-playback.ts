@@ -1,6 +1,6 @@
 import { useLayoutEffect, useState } from "preact/hooks";
 import type { Player } from "../../sim/playback/player.ts";
-import { momentAt, type Moment } from "../../sim/playback/recording.ts";
+import { frameAt, type PlaybackFrame } from "../../sim/playback/recording.ts";
 
 /** A hidden tab gets no frames. Without a limit, its next frame would simulate all the time that has passed. */
 const MAX_FRAME_SECONDS = 0.25;
@@ -9,7 +9,7 @@ export const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)");
 
 export interface Playback {
   readonly player: Player;
-  readonly moment: Moment;
+  readonly moment: PlaybackFrame;
   /** Runs something that changes the player or its recording, and draws the result. */
   readonly update: (change: () => void) => void;
 }
@@ -32,5 +32,5 @@ export function usePlayback(player: Player): Playback {
     });
     return () => cancelAnimationFrame(frame);
   }, [player, player.isMoving]);
-  return { player, moment: momentAt(player.recording, player.at), update };
+  return { player, moment: frameAt(player.recording, player.at), update };
 }

@@ -4,14 +4,14 @@ import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { NO_AUTHENTICATOR, identityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
-import { answeredInTime } from "../../../src/api/native/native-write.ts";
-import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { withEarlierDeadline } from "../../../src/api/native/native-write.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
 import { decoderOf } from "../../../src/api/calls/request.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
 import { putOf } from "../../../src/net/requests/request-format.ts";
-import { rpc, service } from "../../../src/net/declaration.ts";
+import { declareRpc, service } from "../../../src/net/declaration.ts";
 import { Dialer } from "../../../src/net/dialer.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { serveUnary } from "../../../src/api/calls/pipeline.ts";
@@ -28,8 +28,8 @@ test("a new method with keys is decoded once, and its handler runs only with the
     keys: (key: string) => ({ operation: putOf(key, "") }),
   };
   const { Lock } = service("v3lockpb.Lock", {
-    Lock: rpc("keys", format, null, []),
-    Unlock: rpc("keys", format, null, []),
+    Lock: declareRpc("keys", format, null, []),
+    Unlock: declareRpc("keys", format, null, []),
   });
   const server = new RpcServer();
   const method = serveUnary(
@@ -49,7 +49,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
   const send = (key: string) =>
     new Promise((resolve) => {
-      callUnary(
+      sendUnaryRequest(
         client,
         Lock.path,
         frameMessage(Buffer.from(key)),
@@ -64,7 +64,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
 
 test("a call of the original API notes its times and its user where the log reads them", () => {
   const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
-  const copy = answeredInTime(call, 1000);
+  const copy = withEarlierDeadline(call, 1000);
   copy.record.waitBeganMs = 5;
   NO_AUTHENTICATOR.identify(copy, () => "alice");
   expect([call.record.waitBeganMs, identityOf(call)]).toEqual([5, { kind: "user", name: "alice" }]);

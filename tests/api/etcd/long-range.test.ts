@@ -69,7 +69,7 @@ longTest.each([
   const call = {
     hold() {},
     record: new CallRecord(),
-    memory: { async roomForAnswer() {} },
+    memory: { async waitForResponseMemory() {} },
   } as unknown as ServerCall;
   const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result, new Pace(2048)));
   const pieces =
@@ -128,7 +128,7 @@ test("I4: a range ends when its client gives up", async () => {
     isOver: false,
     hold: () => (call.isOver = true),
     record: new CallRecord(),
-    memory: { async roomForAnswer() {} },
+    memory: { async waitForResponseMemory() {} },
   };
   const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
   const reading = inTurns(new TurnQueue(), call as unknown as ServerCall, steps);

@@ -58,7 +58,7 @@ function damagedMachine(): KvStateMachine {
     setImmediate(() => {
       for (const damaged of segments.damaged.missing.values()) {
         damaged.search = "lost";
-        damaged.changed();
+        damaged.notifyWaiters();
       }
     });
   return machine;

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { RenewalGathering } from "../../../src/api/etcd/lease/renewal-gathering.ts";
+import { RenewalBatcher } from "../../../src/api/etcd/lease/renewal-gathering.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
@@ -10,7 +10,7 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 async function questionsOf(sentAtMs: readonly number[], lone = -1): Promise<string[]> {
   const clock = new VirtualClock();
   const leaderRequests: string[] = [];
-  const renew = new RenewalGathering(clock).of({
+  const renew = new RenewalBatcher(clock).forStream({
     async renew(ids) {
       leaderRequests.push(`${clock.nowMs()}: ${ids.join(" ")}`);
       await pause(clock, 2);

@@ -4,7 +4,7 @@ import * as fc from "fast-check";
 import { schema } from "../../../src/net/wire/definition.ts";
 import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
 import { encodeJson } from "../../../src/api/http/json-request.ts";
-import { parseJson, type Json } from "../../../src/api/http/json-text.ts";
+import { parseJsonSequence, type Json } from "../../../src/api/http/json-text.ts";
 
 function read(name: string, text: string | Buffer): unknown {
   const type = etcdSchema().lookupType(`etcdserverpb.${name}Request`);
@@ -93,7 +93,7 @@ test("the parser agrees with JSON.parse, also when a character is missing", () =
     const at = position % json.length;
     for (const value of [json, json.slice(0, at) + json.slice(at + 1)]) {
       const text = `{ "a" :\n${value} }`;
-      expect(orNull(() => parseJson(text).map(plain))).toEqual(orNull(() => [JSON.parse(text)]));
+      expect(orNull(() => parseJsonSequence(text).map(plain))).toEqual(orNull(() => [JSON.parse(text)]));
     }
   });
   fc.assert(agrees, { numRuns: 300 });

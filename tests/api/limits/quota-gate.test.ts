@@ -8,9 +8,9 @@ import type { Command, CommandContent } from "../../../src/engine/kv/commands/co
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
-import type { Comparison, Operation } from "../../../src/engine/kv/txn/transaction.ts";
+import type { TxnComparison, KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { ForwardHandler } from "../../../src/routing/forward-handler.ts";
-import { type LeaderLink, LATER } from "../../../src/routing/leader-link.ts";
+import { type LeaderLink, RETRY_LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
@@ -72,7 +72,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
 
 const REFUSED = expect.stringContaining("quota exceeded");
 
-function put(key: string, value = "v"): Operation & CommandContent {
+function put(key: string, value = "v"): KvOperation & CommandContent {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };
 }
 
@@ -80,19 +80,19 @@ function encodedPut(key: string): Buffer {
   return encodeCommand({ ...put(key), request: null, routed: null });
 }
 
-function remove(key: string): Operation {
+function remove(key: string): KvOperation {
   return { kind: "delete", range: singleKey(key), wantsFormer: false };
 }
 
 function txn(
-  compare: readonly Comparison[],
-  success: readonly Operation[],
-  failure: readonly Operation[] = [],
+  compare: readonly TxnComparison[],
+  success: readonly KvOperation[],
+  failure: readonly KvOperation[] = [],
 ): CommandContent {
   return { kind: "operation", operation: { kind: "transaction", compare, success, failure } };
 }
 
-function isMissing(key: string): Comparison {
+function isMissing(key: string): TxnComparison {
   return { range: singleKey(key), field: "modRevision", relation: "equal", operand: 0 };
 }
 
@@ -234,7 +234,7 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
   const gate = new QuotaGate({ node: cluster.node(0), machine: deleting, usage: { of: () => 0 }, tally });
   expect(gate.isActive).toBe(true);
   const command = { ...put("a/1", "1234567890"), request: null, routed: null };
-  expect(gate.admit(encodeCommand(command))).toBe(LATER);
+  expect(gate.admit(encodeCommand(command))).toBe(RETRY_LATER);
 });
 
 test("Q2: a put does not take back what a running deletion has freed for another write", async () => {
@@ -246,7 +246,7 @@ test("Q2: a put does not take back what a running deletion has freed for another
     const gate = new QuotaGate({ node: cluster.node(0), machine: deleting, usage: { of: () => 0 }, tally });
     expect(gate.isActive).toBe(true);
     expect(gate.admit(encodedPut("a/2"))).toBeFunction();
-    expect(gate.admit(encodedPut("a/1"))).toBe(LATER);
+    expect(gate.admit(encodedPut("a/1"))).toBe(RETRY_LATER);
   }
 });
 
@@ -261,7 +261,7 @@ test("Q2: an overwrite waits for the entries of earlier terms, but not for every
   const busy = new QuotaGate({ node, machine: applying, usage, tally });
   expect(behind.isActive && busy.isActive).toBe(true);
   expect(busy.admit(encodedPut("a/1"))).toBeFunction();
-  expect(behind.admit(encodedPut("a/1"))).toBe(LATER);
+  expect(behind.admit(encodedPut("a/1"))).toBe(RETRY_LATER);
 });
 
 test("V1: no member routes a command that needs a higher cluster version", async () => {

@@ -10,7 +10,7 @@ import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
@@ -34,14 +34,14 @@ async function gated() {
   const warnings: string[] = [];
   const log = { ...createLogger("test"), warn: (text: string) => void warnings.push(text) };
   const rates = new Rates({ id: 0, clock, tally: new LimitTally(() => [], log, clock), tell: () => {} });
-  rates.follow([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
+  rates.setLimits([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
   const gate = new RateGate({
     rates,
     machine: {} as StateReader,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: {
       mayTouch: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
-      sightOf: () => ({ ranges: null, hasAddresses: false }),
+      historyVisibilityOf: () => ({ ranges: null, hasAddresses: false }),
       userOf: () => "",
     },
     clock,
@@ -54,7 +54,7 @@ async function gated() {
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
   const send = (path: string, request: Buffer, timeoutMs = Infinity): Promise<string> =>
     new Promise((resolve) => {
-      callUnary(client, path, frameMessage(request), { timeoutMs }, (answer, { error }) =>
+      sendUnaryRequest(client, path, frameMessage(request), { timeoutMs }, (answer, { error }) =>
         resolve(answer?.toString() ?? `${error?.message}`),
       );
     });
@@ -69,10 +69,10 @@ longTest("Q3: a call passes more waiting ones of its connection than there is ro
   const flood = Array.from({ length: 100 }, () => port.send(PUT, putOf("/a/k", 100_000)));
   await port.untilWaiting(100);
   expect(await port.send(PUT, putOf("/b/k", 100_000))).toBe("served");
-  port.rates.follow([]);
+  port.rates.setLimits([]);
   await port.clock.advance(0);
   expect(new Set(await Promise.all(flood))).toEqual(new Set(["served"]));
-  expect(port.gate.asideBytes).toBe(0);
+  expect(port.gate.waitingBytes).toBe(0);
 });
 
 test.each([

@@ -1,15 +1,15 @@
 /** Three members share their rates in virtual time. */
 import { expect, test } from "bun:test";
-import type { Access } from "../../../src/api/limits/request-cost.ts";
+import type { ChargedAccess } from "../../../src/api/limits/request-cost.ts";
 import { Rates } from "../../../src/api/limits/rates.ts";
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
-const PUT: Access = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
-const DELETE: Access = { isWrite: true, range: keysWithPrefix("/a/"), bytes: 3 };
-const SWEEP: Access = { ...DELETE };
-const LIST: Access = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
+const PUT: ChargedAccess = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
+const DELETE: ChargedAccess = { isWrite: true, range: keysWithPrefix("/a/"), bytes: 3 };
+const SWEEP: ChargedAccess = { ...DELETE };
+const LIST: ChargedAccess = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
 
 function clusterWith(numbers: Partial<Limit>) {
   const clock = new VirtualClock();
@@ -24,15 +24,15 @@ function clusterWith(numbers: Partial<Limit>) {
         tell: (uses) => {
           state.reports += 1;
           for (const [to, other] of members.entries())
-            if (to !== id && id !== state.down) clock.setTimer(2, () => other.reported(id, uses));
+            if (to !== id && id !== state.down) clock.setTimer(2, () => other.receiveReport(id, uses));
         },
       }),
   );
   const set = (changed: Partial<Limit> | null): void => {
     const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: false, ...changed };
-    for (const member of members) member.follow(changed === null ? [] : [limit]);
+    for (const member of members) member.setLimits(changed === null ? [] : [limit]);
   };
-  const call = (id: number, access: Access, onPassed: () => void, user = "") => {
+  const call = (id: number, access: ChargedAccess, onPassed: () => void, user = "") => {
     const reservation =
       members[id]?.reservationOf(
         { branches: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
@@ -41,17 +41,17 @@ function clusterWith(numbers: Partial<Limit>) {
     if (reservation?.enter(onPassed) !== false) onPassed();
     return reservation;
   };
-  const repeat = (id: number, access: Access, answerBytes: number): void => {
+  const repeat = (id: number, access: ChargedAccess, answerBytes: number): void => {
     const reservation = call(id, access, () =>
       clock.setTimer(3, () => {
-        reservation?.answered(answerBytes);
+        reservation?.chargeResponseBytes(answerBytes);
         reservation?.finish();
         if (id !== state.down) state.served[id] = (state.served[id] ?? 0) + 1;
         repeat(id, access, answerBytes);
       }),
     );
   };
-  const flood = (ids: readonly number[], access: Access, answerBytes = 0): void => {
+  const flood = (ids: readonly number[], access: ChargedAccess, answerBytes = 0): void => {
     for (const id of ids) for (let client = 0; client < 10; client++) repeat(id, access, answerBytes);
   };
   const servedIn = async (ms: number): Promise<number> => {

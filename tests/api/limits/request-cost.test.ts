@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
 import { decodeRange } from "../../../src/engine/kv/txn/transaction-codec.ts";
-import { decoded } from "../../../src/net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../src/net/requests/request-cursor.ts";
 
 const store = { get: (key: string) => (key === "/app/health" ? { valueLength: 5 } : null) };
 
@@ -20,7 +20,7 @@ test.each([
     [2, rangeEnd],
   ]);
   const requestCost = requestCostOf(
-    { operation: decoded(request, decodeRange) },
+    { operation: decodeWithinLimits(request, decodeRange) },
     store as unknown as StateReader["store"],
   );
   expect(amountOf(requestCost, "readsPerSecond", keysWithPrefix(""))).toBe(reads);

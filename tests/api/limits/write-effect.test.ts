@@ -2,10 +2,10 @@ import { expect, test } from "bun:test";
 import { likelyEffect, netGrowth, possibleEffect } from "../../../src/api/limits/write-effect.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
-import type { Operation } from "../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { Stamped } from "../../engine/kv/history/stamped.ts";
 
-function put(key: string, value: string): Operation {
+function put(key: string, value: string): KvOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };
 }
 
@@ -18,7 +18,7 @@ test.each([
     const machine = new Stamped();
     machine.put("a/1", "x".repeat(100), 1);
     for (let n = 0; n < keys; n++) machine.put(`compared/${n}`, "v", 1);
-    const operation: Operation = {
+    const operation: KvOperation = {
       kind: "transaction",
       compare: [{ range: keysWithPrefix("compared/"), field: "version", relation: "equal", operand: 1 }],
       success: [put("a/1", "")],

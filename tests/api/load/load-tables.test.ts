@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { prefixOf } from "../../../src/api/load/call-cost.ts";
+import { keyPrefixOfUse } from "../../../src/api/load/call-cost.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 import { longTest } from "../../long-test.ts";
@@ -42,5 +42,5 @@ longTest.each<[string, (at: number) => string, (at: number) => string]>([
 });
 
 test("a later page of a list counts for the prefix of the list", () => {
-  expect(prefixOf({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytes: 0 })).toBe("/pods/");
+  expect(keyPrefixOfUse({ kind: "read", key: "/pods/a/b\0", rangeEnd: "/pods0", bytes: 0 })).toBe("/pods/");
 });

@@ -12,7 +12,7 @@ test("a link is slow after twenty slow heartbeats in a row", () => {
   const metrics = new PeerMetrics();
   const reports: unknown[] = [];
   metrics.onSlow = (...report) => void reports.push(report);
-  const transport = metrics.measured({ send } as Transport);
+  const transport = metrics.instrument({ send } as Transport);
   const slow = Array.from({ length: 19 }, () => 200);
   for (delayMs of [...slow, 1, ...slow, 300])
     transport.send(2, { kind: "appendEntries", entries: [] } as never, () => {});

@@ -7,7 +7,7 @@ test("one slow fsync is logged, and several make the disk slow until it recovers
   const lines: unknown[] = [];
   let nowMs = 0;
   const watch = new SyncWatch({ warn: (_, fields) => void lines.push(fields) }, { nowMs: () => nowMs });
-  const meter = watch.watching(`/data/${FILE}`, { appended() {}, synced() {} });
+  const meter = watch.wrapMeter(`/data/${FILE}`, { appended() {}, synced() {} });
   const after = (count: number, durationMs: number): number | null => {
     for (let done = 0; done < count; done++) meter.synced(durationMs);
     return watch.slowMs;

@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import { backupService } from "../../../src/api/backup/backup-service.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
-import { Agent } from "../../../src/backup/agent/agent.ts";
+import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import type { Source } from "../../../src/backup/agent/sources.ts";
 import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import type { HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
@@ -26,7 +26,7 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { proveArchive } from "../../../src/backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../src/backup/archive/proof.ts";
 import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 
 export const IDS = [0, 1, 2] as const;
@@ -56,7 +56,7 @@ interface Member {
 }
 
 export interface RunningAgent {
-  readonly agent: Agent;
+  readonly agent: BackupAgent;
   /** Resolves to the error that has ended it; null after a stop. */
   readonly ended: Promise<unknown>;
   kill(): void;
@@ -185,7 +185,7 @@ export class BackedCluster {
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
     const sources = { all: IDS.map((id) => this.sourceOf(id, clock)), refresh: async () => {} };
     const agentId = `agent-${(this.#agents += 1)}`;
-    const agent = new Agent({
+    const agent = new BackupAgent({
       store: this.#storeOf(clock),
       sources,
       clock,
@@ -199,7 +199,7 @@ export class BackedCluster {
       listEveryMs: 3000,
       proveEveryMs: 1e9,
       prove: (base) => {
-        const proof = proveArchive({ store: parts.store ?? this.store, directory: tmpdir() }, base);
+        const proof = testRestoreArchive({ store: parts.store ?? this.store, directory: tmpdir() }, base);
         this.#proofs = Promise.allSettled([this.#proofs, proof]);
         return proof.finally(() => new Promise<void>((resolve) => clock.setTimer(10, resolve)));
       },
@@ -318,7 +318,7 @@ export class BackedCluster {
           (error: unknown) => settle(() => reject(error)),
         );
       });
-    return { isGiven: true, call: call as Source["call"] };
+    return { isConfigured: true, call: call as Source["call"] };
   }
 
   /** Each call takes 20 ms. An agent that is killed meanwhile does not learn the outcome. */

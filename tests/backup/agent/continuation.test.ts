@@ -1,8 +1,12 @@
 import { expect, test } from "bun:test";
-import { currentState, findContinuation, noteSurvival } from "../../../src/backup/agent/continuation.ts";
+import {
+  currentState,
+  findContinuation,
+  recordStillRunning,
+} from "../../../src/backup/agent/continuation.ts";
 import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
-import { waypointAt, waypointsSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
+import { sampleChecksumAt, samplesSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import {
   atWaypoint,
@@ -38,7 +42,7 @@ function setUp() {
 
 const { waypoints } = setUp().member.readLog();
 const ownBase = (index: number, branch = 1) =>
-  baseName(index, { ...atWaypoint(waypointAt(waypoints, index)), branch });
+  baseName(index, { ...atWaypoint(sampleChecksumAt(waypoints, index)), branch });
 
 test.each<[string, ObjectName[], number]>([
   ["nothing", [], 1],
@@ -77,7 +81,7 @@ test("K5: a new history records what it shares with each other one", async () =>
   ];
   expect(await find(names)).toMatchObject({ origins, followsLoad: false });
   expect(await find([ownBase(5)], "a")).toMatchObject({ origins: [{ index: 4, parentIndex: 5 }] });
-  member.reply = { waypoints: waypointsSinceLoad(waypoints, 5) };
+  member.reply = { waypoints: samplesSinceLoad(waypoints, 5) };
   expect(await find([ownBase(3)])).toMatchObject({ origins: [{ index: 0 }], followsLoad: true });
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
 });
@@ -96,7 +100,7 @@ test("K3: a cluster that runs beside a later one notes that once", async () => {
   for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })])
     await store.put(formatObjectName(name), Buffer.alloc(0));
   for (const [at, isRunning] of [false, true, true].entries())
-    await noteSurvival(
+    await recordStillRunning(
       { store, wallMs: () => at },
       await readHistoryCatalogue(store, "a"),
       async () => isRunning,

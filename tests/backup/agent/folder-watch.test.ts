@@ -20,7 +20,7 @@ async function watching() {
   await store.put(BASE, Buffer.from("base"));
   const watch = new FolderWatch(store);
   const findsHarm = async (): Promise<boolean> =>
-    watch.findsHarm((await readHistoryCatalogue(store, "a")).objects);
+    watch.detectDamage((await readHistoryCatalogue(store, "a")).objects);
   expect(await findsHarm()).toBe(false);
   return { store, watch, findsHarm };
 }
@@ -46,7 +46,7 @@ test.each([
   await store.put(LOG, Buffer.from("log"));
   store.before = (operation) =>
     operation === "get" ? Promise.reject(new RaftKvError(code, "no")) : undefined;
-  expect([await findsHarm(), watch.hasRival]).toEqual([isHarm, false]);
+  expect([await findsHarm(), watch.hasKeyConflict]).toEqual([isHarm, false]);
 });
 
 test("an object is closed after its first chunk", async () => {
@@ -64,7 +64,7 @@ test("K7: an agent with another key counts for three listings", async () => {
   store.before = (operation) => (operation === "get" ? Promise.reject(new MissingKey("locked")) : undefined);
   for (const hasRival of [true, true, true, false]) {
     await findsHarm();
-    expect(watch.hasRival).toBe(hasRival);
+    expect(watch.hasKeyConflict).toBe(hasRival);
   }
 });
 
@@ -85,7 +85,7 @@ test("K6: an empty object of another agent is harm, also among more new objects 
   const { raw, store } = memoryArchive();
   const cluster = new SampleCluster(store);
   const watch = new FolderWatch(new EnvelopeStore(raw));
-  const findsHarm = async () => watch.findsHarm((await readHistoryCatalogue(store, "one")).objects);
+  const findsHarm = async () => watch.detectDamage((await readHistoryCatalogue(store, "one")).objects);
   const upload = (index: number) => cluster.write(put("k", "v")).log(index);
   expect(await findsHarm()).toBe(false);
   await upload(1);

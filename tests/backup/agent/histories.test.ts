@@ -357,7 +357,7 @@ longTest.each([
     await other.create("other");
     let isStale = false;
     const named = IDS.map((id): Source => ({
-      isGiven: true,
+      isConfigured: true,
       call: (...call) =>
         (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock).call(...call),
     }));

@@ -1,5 +1,5 @@
 import { expect, mock, test } from "bun:test";
-import { Condition } from "../../../src/backup/agent/condition.ts";
+import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
 import { drainQueue } from "../../../src/backup/agent/draining.ts";
 import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
 import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
@@ -15,7 +15,7 @@ import { noopAt, writeAt } from "./scripted-member.ts";
 function uploading() {
   const time = new VirtualTime();
   const store = new MountedStore();
-  const condition = new Condition(time.clock);
+  const condition = new ConditionVariable(time.clock);
   const queue = new LogQueue(condition, 400);
   queue.continueAt(1);
   void queue.upload(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
@@ -60,12 +60,12 @@ test("a backlog fills the queue, and is uploaded without a pause in objects of a
   const { time, store, queue, add } = uploading();
   const large = writeAt(1, "x".repeat(3 * 2 ** 20));
   for (let index = 1; index <= 6; index++) {
-    expect(queue.hasRoom).toBe(true);
+    expect(queue.hasCapacity).toBe(true);
     add({ ...large, index });
   }
-  expect(queue.hasRoom).toBe(false);
+  expect(queue.hasCapacity).toBe(false);
   await time.pass(1);
-  expect([store.summary(), queue.hasRoom]).toEqual(["log 1-2, log 3-4, log 5-6", true]);
+  expect([store.summary(), queue.hasCapacity]).toEqual(["log 1-2, log 3-4, log 5-6", true]);
 });
 
 test("an object ends at a known revision if it can, and otherwise has the time of its entries", async () => {
@@ -133,7 +133,7 @@ test("a drain uploads at once, but not for a base that never came", async () => 
   add(writeAt(2));
   expect(await time.outcomeOf(drainQueue(queue, condition, checks), 20)).toBeUndefined();
   expect(store.summary()).toBe("log 1-1, log 2-2");
-  queue.isHeld = true;
+  queue.awaitsBase = true;
   add(writeAt(3));
   expect(await time.outcomeOf(drainQueue(queue, condition, checks))).toBeUndefined();
   await time.pass(1000);
@@ -170,7 +170,7 @@ test("a wait that has ended leaves no timer and no waiter", async () => {
   const holds = mock(() => false);
   const waiting = condition.until(holds, 100);
   holds.mockReturnValue(true);
-  condition.changed();
+  condition.notifyAll();
   expect(await time.outcomeOf(waiting)).toBe(true);
   holds.mockClear();
   condition.end();

@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import { Condition } from "../../../src/backup/agent/condition.ts";
+import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
 import { FailureLog } from "../../../src/backup/agent/failure-log.ts";
 import { LogQueue } from "../../../src/backup/agent/log-queue.ts";
 import { LogReader } from "../../../src/backup/agent/log-reader.ts";
@@ -11,7 +11,7 @@ function reading(prepare: (first: ScriptedMember, second: ScriptedMember) => unk
   const time = new VirtualTime();
   const first = new ScriptedMember(time.clock);
   const second = new ScriptedMember(time.clock, first.entries);
-  const condition = new Condition(time.clock);
+  const condition = new ConditionVariable(time.clock);
   const queue = new LogQueue(condition, 400);
   const all = [first, second];
   const reader = new LogReader(
@@ -62,7 +62,7 @@ test.each<[string, (member: ScriptedMember) => unknown]>([
   expect(reader.source).toBe(second);
   await time.pass(4000);
   expect([queue.nextIndex, first.calls.length, time.lines]).toEqual([4, 1, []]);
-  expect(reader).toMatchObject({ successor: null, hasLostTrack: false, isAtLeader: false });
+  expect(reader).toMatchObject({ successor: null, isNextEntryGone: false, isAtLeader: false });
 });
 
 test("a member that was removed is left", async () => {
@@ -107,21 +107,21 @@ test("K2: an entry is lost when all members lack it, or after three seconds if o
     down.fail();
   });
   await time.pass(2900);
-  expect([reader.hasLostTrack, reader.source === first]).toEqual([false, true]);
+  expect([reader.isNextEntryGone, reader.source === first]).toEqual([false, true]);
   await time.pass(400);
-  expect([reader.hasLostTrack, time.lines]).toEqual([true, []]);
+  expect([reader.isNextEntryGone, time.lines]).toEqual([true, []]);
   reader.continueAt(3, 0);
-  expect(reader.hasLostTrack).toBe(false);
+  expect(reader.isNextEntryGone).toBe(false);
   await time.pass(200);
   for (const member of [first, second]) Object.assign(member, { firstIndex: 9 }).recover();
   await time.pass(200);
-  expect(reader.hasLostTrack).toBe(true);
+  expect(reader.isNextEntryGone).toBe(true);
 });
 
 test("a full queue leaves the log at the members", async () => {
   const { time, first, queue } = reading();
   await time.pass(10);
-  Object.defineProperty(queue, "hasRoom", { value: false });
+  Object.defineProperty(queue, "hasCapacity", { value: false });
   first.write("4");
   await time.pass(200);
   expect([queue.nextIndex, first.calls.length]).toEqual([4, 5]);
@@ -166,7 +166,7 @@ test.each([
   expect(await time.outcomeOf(reader.isInCluster(), 10)).toBe(true);
   for (const member of all) Object.assign(member, { entries, reply: { isCurrent } });
   await time.pass(200);
-  expect(reader).toMatchObject({ successor, isRefuted: false, lineage: { appliedIndex: 3 } });
+  expect(reader).toMatchObject({ successor, hasChecksumMismatch: false, lineage: { appliedIndex: 3 } });
   expect([queue.nextIndex, await time.outcomeOf(reader.isInCluster(), 10)]).toEqual([4, false]);
 });
 
@@ -175,7 +175,7 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
   await time.pass(10);
   first.entries.splice(2, 1, writeAt(3, "other"), writeAt(4));
   await time.pass(100);
-  expect(reader).toMatchObject({ successor: "a", isRefuted: true });
+  expect(reader).toMatchObject({ successor: "a", hasChecksumMismatch: true });
   expect([queue.nextIndex, await time.outcomeOf(reader.isInCluster(), 10)]).toEqual([4, false]);
 });
 

@@ -1,6 +1,6 @@
 import { expect, mock, test } from "bun:test";
-import { Condition } from "../../../src/backup/agent/condition.ts";
-import { Prover } from "../../../src/backup/agent/prover.ts";
+import { ConditionVariable } from "../../../src/backup/agent/condition.ts";
+import { RestoreTester } from "../../../src/backup/agent/prover.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";
 import { VirtualTime } from "../../virtual-time.ts";
@@ -10,7 +10,7 @@ function proving(durationMs: number) {
   const time = new VirtualTime();
   const startMs = time.clock.nowMs();
   const second = (): number => Math.floor((time.clock.nowMs() - startMs) / 1000);
-  const condition = new Condition(time.clock);
+  const condition = new ConditionVariable(time.clock);
   const verdict = mock(async (): Promise<string | null> => null);
   const proofs: number[] = [];
   const bases: number[] = [];
@@ -18,7 +18,7 @@ function proving(durationMs: number) {
     proofs.push(second());
     return pause(time.clock, durationMs).then(verdict);
   };
-  const prover = new Prover({ prove, proveEveryMs: 60_000, log: time.log }, condition);
+  const prover = new RestoreTester({ prove, proveEveryMs: 60_000, log: time.log }, condition);
   void prover.run({
     prepare: async () => (condition.hasEnded() ? null : "base"),
     replaceBase: () => void bases.push(second()),
@@ -36,12 +36,12 @@ test("K6: an intact archive is proven periodically", async () => {
 
 test.each([
   ["request", 11],
-  ["suspect", 2],
+  ["invalidate", 2],
 ] as const)("K6: after %s, the next proof begins at second %d", async (cause, second) => {
   const { time, prover, proofs } = proving(1000);
   await time.pass(2000);
   prover[cause]();
-  expect(prover.fault).toEqual(cause === "suspect" ? expect.stringContaining("lost or altered") : null);
+  expect(prover.fault).toEqual(cause === "invalidate" ? expect.stringContaining("lost or altered") : null);
   await time.pass(30_000);
   expect([proofs, prover.fault]).toEqual([[0, second], null]);
 });
@@ -49,7 +49,7 @@ test.each([
 test("K6: a proof does not cover a suspicion from after its start", async () => {
   const { time, prover } = proving(1000);
   await time.pass(500);
-  prover.suspect();
+  prover.invalidate();
   await time.pass(1000);
   expect(prover.isSuspect).toBe(true);
 });

@@ -1,5 +1,5 @@
 import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
-import { Agent } from "../../../src/backup/agent/agent.ts";
+import { BackupAgent } from "../../../src/backup/agent/agent.ts";
 import { parseObjectName } from "../../../src/backup/archive/layout.ts";
 import { ReplacedArchive } from "../../../src/backup/objects/object-store.ts";
 import { pause } from "../../../src/base/clock.ts";
@@ -68,9 +68,9 @@ export class ScriptedBackup extends VirtualTime {
   }
 
   /** Starts an agent that lists the archive every two seconds. */
-  start(parts: Partial<AgentParts> = {}): { readonly agent: Agent; readonly running: Promise<void> } {
+  start(parts: Partial<AgentParts> = {}): { readonly agent: BackupAgent; readonly running: Promise<void> } {
     const { store, clock, log } = this;
-    const agent = new Agent({
+    const agent = new BackupAgent({
       store,
       clock,
       log,

@@ -31,7 +31,7 @@ export function noopAt(index: number): Entry {
 
 /** The service Backup of a member whose log and condition a test sets. Entry N has the revision N. */
 export class ScriptedMember implements Source {
-  isGiven = true;
+  isConfigured = true;
   /** Members of one cluster share this array. */
   entries: Entry[];
   /** Earlier entries are gone. */

@@ -101,7 +101,7 @@ test("a member is added at once, and is dropped with its connection only on the 
   await sources.refresh();
   reply.clientUrls = ["http://127.0.0.1:4"];
   await first().call("ReadLog", {}, 1);
-  expect(sources.all.map(({ isGiven }) => isGiven)).toEqual([true, false, false]);
+  expect(sources.all.map(({ isConfigured }) => isConfigured)).toEqual([true, false, false]);
   await sources.refresh();
   expect([sources.all.length, open.size]).toEqual([3, 3]);
   reply.isCurrent = true;

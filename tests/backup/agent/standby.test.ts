@@ -11,7 +11,7 @@ import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { isPastOf } from "../../../src/cli/commands/keys/undo-source.ts";
 import { versionItem } from "../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
-import { restoredBeginning } from "../../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
@@ -188,8 +188,10 @@ test("a standby with staged parts is restored as an ordinary cluster", async () 
   await using archived = await open(cluster, null);
   const { header, state } = archived.replay;
   expect(state.store.staged.count).toBe(1);
-  const { store, clusterInfo } = restoredBeginning({ info: header, state }, { clusterId: "d", members: [] })
-    .snapshot.state;
+  const { store, clusterInfo } = restoredInitialState(
+    { info: header, state },
+    { clusterId: "d", members: [] },
+  ).snapshot.state;
   expect([store.revision, store.staged.count, clusterInfo.standby]).toEqual([5, 0, null]);
 });
 

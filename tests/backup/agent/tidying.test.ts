@@ -1,9 +1,9 @@
 import { expect, spyOn, test } from "bun:test";
-import { ArchiveUpkeep } from "../../../src/backup/upkeep/archive-upkeep.ts";
+import { ArchiveMaintenance } from "../../../src/backup/upkeep/archive-upkeep.ts";
 import { runningBackup } from "./scripted-backup.ts";
 
 test("upkeep runs every four minutes, merges only after a write, and has what it finds damaged proven", async () => {
-  using run = spyOn(ArchiveUpkeep.prototype, "run");
+  using run = spyOn(ArchiveMaintenance.prototype, "run");
   const { backup, store, member, agent } = await runningBackup({ listEveryMs: 1e6 });
   member.delayMs = 300;
   await backup.pass(241_000);

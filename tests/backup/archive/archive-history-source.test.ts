@@ -3,9 +3,9 @@ import { tmpdir } from "node:os";
 import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
-import type { Change, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
+import type { HistoryChange, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
-import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../src/engine/kv/store/revision-store.ts";
 import {
   alter,
   memoryArchive,
@@ -27,12 +27,12 @@ async function open(store: ObjectStore, remarks: string[] = []): Promise<Archive
   );
 }
 
-async function changesOf(past: ArchiveHistorySource, query: ChangesQuery): Promise<readonly Change[]> {
+async function changesOf(past: ArchiveHistorySource, query: ChangesQuery): Promise<readonly HistoryChange[]> {
   return (await Array.fromAsync(past.changes(query))).flatMap(({ changes }) => changes);
 }
 
 async function valuesAt(past: ArchiveHistorySource, revision: number | null): Promise<string> {
-  const keys = (await Array.fromAsync(past.keys({ range: ALL_KEYS, revision }))).flat();
+  const keys = (await Array.fromAsync(past.keys({ range: FULL_KEY_RANGE, revision }))).flat();
   return keys.map(({ value }) => value).join(" ");
 }
 
@@ -100,7 +100,7 @@ test("the history that a base brings fills the gap before it", async () => {
   const remarks: string[] = [];
   await using past = await open(store, remarks);
   expect(await valuesAt(past, 6)).toBe("v1 v2 v3 v4 v5");
-  expect((await changesOf(past, { range: ALL_KEYS })).map(({ revision }) => revision)).toEqual([
+  expect((await changesOf(past, { range: FULL_KEY_RANGE })).map(({ revision }) => revision)).toEqual([
     2, 3, 4, 5, 6, 7, 8, 9, 10, 11,
   ]);
   expect(remarks).toEqual([]);
@@ -114,7 +114,7 @@ test("K2: a history reports a gap, and a read within it is refused", async () =>
   raw.objects.delete(nameOf(9));
   const remarks: string[] = [];
   await using past = await open(store, remarks);
-  const revisions = (await changesOf(past, { range: ALL_KEYS })).map(({ revision }) => revision);
+  const revisions = (await changesOf(past, { range: FULL_KEY_RANGE })).map(({ revision }) => revision);
   expect([revisions, remarks]).toEqual([
     [2, 3, 4, 5, 8, 9, 10],
     [expect.stringContaining("revisions 6 to 7")],
@@ -122,11 +122,11 @@ test("K2: a history reports a gap, and a read within it is refused", async () =>
   await expect(valuesAt(past, 6)).rejects.toThrow("is missing");
   await expect(past.moment({ revision: 7 })).rejects.toThrow("is missing");
   await expect(past.moment({ timeMs: START_MS + 10_000 })).rejects.toThrow("is missing");
-  await expect(changesOf(past, { range: ALL_KEYS, firstRevision: 6, lastRevision: 6 })).rejects.toThrow(
+  await expect(changesOf(past, { range: FULL_KEY_RANGE, firstRevision: 6, lastRevision: 6 })).rejects.toThrow(
     "is missing",
   );
   alter(raw, nameOf(5));
-  await expect(changesOf(past, { range: ALL_KEYS })).rejects.toThrow(`${nameOf(5)} is altered`);
+  await expect(changesOf(past, { range: FULL_KEY_RANGE })).rejects.toThrow(`${nameOf(5)} is altered`);
 });
 
 test("a question restores a state only if the last one cannot answer it, and holds one at a time", async () => {
@@ -159,13 +159,13 @@ test("keys come in pages, and their state outlasts another question between two 
   using reading = countedReading(store);
   await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
   const pages: string[] = [];
-  for await (const page of past.keys({ range: ALL_KEYS, revision: null })) {
+  for await (const page of past.keys({ range: FULL_KEY_RANGE, revision: null })) {
     pages.push(page.map(({ key }) => key).join(""));
     expect([await valuesAt(past, 2), reading.states.open]).toEqual(["first", 2]);
   }
   expect(pages).toEqual(["ab", "cd"]);
   const limited = await Array.fromAsync(
-    past.keys({ range: ALL_KEYS, revision: null, limit: 2, keysOnly: true }),
+    past.keys({ range: FULL_KEY_RANGE, revision: null, limit: 2, keysOnly: true }),
   );
   expect(limited).toMatchObject([
     [
@@ -198,7 +198,7 @@ test("K2: a damaged base and a lost end are each told once", async () => {
   await cluster.write(...puts(11, 12)).log(12);
   const remarks: string[] = [];
   await using past = await open(store, remarks);
-  expect(await changesOf(past, { range: ALL_KEYS, firstRevision: 10 })).toMatchObject([
+  expect(await changesOf(past, { range: FULL_KEY_RANGE, firstRevision: 10 })).toMatchObject([
     { revision: 10 },
     { revision: 11 },
   ]);
@@ -225,7 +225,7 @@ test("changes from before the history of the first base are none", async () => {
   const { store } = memoryArchive();
   await compacting(store);
   await using past = await open(store);
-  expect(await Array.fromAsync(past.changes({ range: ALL_KEYS, lastRevision: 1 }))).toEqual([]);
+  expect(await Array.fromAsync(past.changes({ range: FULL_KEY_RANGE, lastRevision: 1 }))).toEqual([]);
   await expect(valuesAt(past, 1)).rejects.toThrow("cannot be restored");
   await expect(valuesAt(past, 11)).rejects.toThrow("cannot be restored");
 });
@@ -238,7 +238,7 @@ test("the changes of a long archive hold the log of one base at a time, and come
   await cluster.write(put("k", "")).log(2);
   using reading = countedReading(store);
   await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
-  const changes = await changesOf(past, { range: ALL_KEYS, withValues: true });
+  const changes = await changesOf(past, { range: FULL_KEY_RANGE, withValues: true });
   expect([changes.map(({ revision }) => revision), reading.states]).toEqual([
     [2, 3, 4, 5, 6],
     { restored: 2, open: 1 },

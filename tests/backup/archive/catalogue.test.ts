@@ -1,27 +1,32 @@
 /** What follows from the names of one history. */
 import { expect, test } from "bun:test";
-import { hasForeignPart, kinshipOf, sharedIndex } from "../../../src/backup/archive/ancestry.ts";
-import { catalogueOf, sizesSinceBase, type Span } from "../../../src/backup/archive/catalogue.ts";
+import { hasForeignObjects, checkObjectAncestry, sharedIndex } from "../../../src/backup/archive/ancestry.ts";
+import { catalogueOf, sizesSinceBase, type RestorableSpan } from "../../../src/backup/archive/catalogue.ts";
 import {
   baseFor,
   isBeforeEntry,
   pointText,
-  reaches,
+  spanReaches,
   spanBefore,
   startTimeMs,
   type ArchivePoint,
 } from "../../../src/backup/archive/choice.ts";
-import { atText, coverageText, markText, missingText } from "../../../src/backup/archive/coverage-text.ts";
+import {
+  atFlagValue,
+  coverageText,
+  archivePositionText,
+  missingText,
+} from "../../../src/backup/archive/coverage-text.ts";
 import {
   formatObjectName,
   parseObjectName,
-  traced,
+  traceField,
   type ObjectName,
 } from "../../../src/backup/archive/layout.ts";
 import {
-  hasJumps,
+  hasClockJumps,
   mayInclude,
-  namedTimes,
+  timesForLogName,
   timeSinceBase,
   timesOf,
 } from "../../../src/backup/archive/times.ts";
@@ -40,7 +45,7 @@ import {
   secondMs,
 } from "./sample-names.ts";
 
-const spanOf = (...names: readonly ObjectName[]): Span =>
+const spanOf = (...names: readonly ObjectName[]): RestorableSpan =>
   defined(historyOf(...names).spans[0], "there is a base");
 const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at });
 const entry = (index: number): ArchivePoint => ({ kind: "entry", index });
@@ -63,7 +68,7 @@ test("names with impossible numbers are ignored, and half a lineage is none", ()
   expect(
     historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } })),
   ).toEqual([]);
-  expect([traced(1, 0, 1), traced(1, 1, 0)]).toEqual([{}, {}]);
+  expect([traceField(1, 0, 1), traceField(1, 1, 0)]).toEqual([{}, {}]);
 });
 
 test.each<[string, ObjectName[], number[][], (number[] | null)[]]>([
@@ -125,9 +130,9 @@ test("a span has only later logs, and ends with the last known revision and time
 
 test("K2: the end of a span whose last names have no revision is not taken for the last named revision", () => {
   const { last } = spanOf(baseName(2), logName(3, 9, { revision: 0 }));
-  expect(markText(last)).toEndWith("(revision 2 or later)");
-  expect(atText(last)).toBe(new Date(secondMs(9)).toISOString());
-  expect(atText(spanOf(baseName(2), logName(3, 9, { revision: 0 }), baseName(9)).last)).toBe("9");
+  expect(archivePositionText(last)).toEndWith("(revision 2 or later)");
+  expect(atFlagValue(last)).toBe(new Date(secondMs(9)).toISOString());
+  expect(atFlagValue(spanOf(baseName(2), logName(3, 9, { revision: 0 }), baseName(9)).last)).toBe("9");
 });
 
 test("bases of one entry are ordered by their upload and name, and histories by their end", () => {
@@ -161,7 +166,7 @@ test("messages name points, spans, keys and what is missing", () => {
   expect(historyOf(logName(3, 4)).gaps.map((gap) => missingText("a", gap))[0]).toStartWith(
     "no base in a/base/ comes before a/log/",
   );
-  expect(markText({ index: 3, revision: 0, timeMs: 0 })).toBe("entry 3");
+  expect(archivePositionText({ index: 3, revision: 0, timeMs: 0 })).toBe("entry 3");
   expect([revision(3), entry(3), atSecond(3)].map(pointText)).toEqual([
     "revision 3",
     "entry 3",
@@ -182,17 +187,17 @@ test.each([
     2,
     12,
   ]);
-  expect([8, 9].map((at) => reaches(span, pointAt(at), history))).toEqual([true, false]);
+  expect([8, 9].map((at) => spanReaches(span, pointAt(at), history))).toEqual([true, false]);
   expect([2, 4, 5, 6].map((at) => baseFor(span, pointAt(at)).index)).toEqual([2, 2, baseOfFive, 5]);
   expect([8, 9].map((at) => isBeforeEntry(history, pointAt(at), 8))).toEqual([true, false]);
 });
 
 test("K2: a span reaches a time before the damaged object after it, and any revision if its last one is unknown", () => {
   const all = historyOf(baseName(2), logName(3, 9, { firstTimeMs: secondMs(6) }));
-  expect([5, 6].map((at) => reaches(spanOf(baseName(2)), atSecond(at), all))).toEqual([true, false]);
+  expect([5, 6].map((at) => spanReaches(spanOf(baseName(2)), atSecond(at), all))).toEqual([true, false]);
   const names = [baseName(2), logName(3, 4, { revision: 0 })];
-  expect(reaches(spanOf(...names), revision(9), all)).toBe(true);
-  expect(reaches(spanOf(...names, logName(5, 5)), revision(9), all)).toBe(false);
+  expect(spanReaches(spanOf(...names), revision(9), all)).toBe(true);
+  expect(spanReaches(spanOf(...names, logName(5, 5)), revision(9), all)).toBe(false);
 });
 
 test("a span whose base has no time begins with its first known time", () => {
@@ -203,8 +208,8 @@ test("a span whose base has no time begins with its first known time", () => {
 });
 
 test("H7: names show a step back of the clocks", () => {
-  expect(namedTimes([0, 50_000, 60_000, 59_000])).toEqual({ firstTimeMs: 50_000, timeMs: 60_000 });
-  expect(namedTimes([50_000, 20_000])).toEqual({ firstTimeMs: 1, timeMs: 20_000 });
+  expect(timesForLogName([0, 50_000, 60_000, 59_000])).toEqual({ firstTimeMs: 50_000, timeMs: 60_000 });
+  expect(timesForLogName([50_000, 20_000])).toEqual({ firstTimeMs: 1, timeMs: 20_000 });
   const steady = historyOf(
     baseName(30),
     logName(31, 40),
@@ -219,8 +224,8 @@ test("H7: names show a step back of the clocks", () => {
     true,
     false,
   ]);
-  expect([hasJumps(steady, secondMs(99)), hasJumps(steady, secondMs(1))]).toEqual([false, true]);
-  expect(hasJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
+  expect([hasClockJumps(steady, secondMs(99)), hasClockJumps(steady, secondMs(1))]).toEqual([false, true]);
+  expect(hasClockJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
   const jumped = historyOf(baseName(30), baseName(31, { timeMs: secondMs(5) }));
   expect([atSecond(3), revision(3)].map((point) => isBeforeEntry(jumped, point, 31))).toEqual([false, true]);
 });
@@ -245,8 +250,8 @@ test.each<[string, ObjectName, string, number]>([
   ["release 0.3", baseName(12), "unknown", 0],
 ])("K5: what a member shares with an object of %s", (_, name, kinship, shared) => {
   const history = historyOf(name, quietName(20));
-  expect(history.objects.map((each) => kinshipOf(each, MEMBER)).join()).toBe(kinship);
-  expect([sharedIndex(history, MEMBER), hasForeignPart(history, MEMBER)]).toEqual([
+  expect(history.objects.map((each) => checkObjectAncestry(each, MEMBER)).join()).toBe(kinship);
+  expect([sharedIndex(history, MEMBER), hasForeignObjects(history, MEMBER)]).toEqual([
     shared,
     kinship === "foreign",
   ]);

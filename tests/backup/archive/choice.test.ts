@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
-import { candidatesOf, chooseCluster, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import { candidateHistories, chooseCluster, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { START_MS } from "./sample-archive.ts";
 import { historyId } from "../../../src/backup/archive/coverage-text.ts";
@@ -63,7 +63,7 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
     names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(
-    candidatesOf(histories, point, ms(99))
+    candidateHistories(histories, point, ms(99))
       .map(({ clusterId }) => clusterId)
       .toSorted()
       .join(),

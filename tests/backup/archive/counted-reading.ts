@@ -1,9 +1,9 @@
 import { expect } from "bun:test";
-import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
+import type { ArchiveReadContext } from "../../../src/backup/archive/replay.ts";
 import { ScratchFile } from "../../../src/backup/archive/scratch-file.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 
-export interface CountedReading extends ArchiveReading, Disposable {
+export interface CountedReading extends ArchiveReadContext, Disposable {
   /** How many states were restored, and how many of them are not closed. */
   readonly states: { restored: number; open: number };
   /** Returns the most states that were open at once. */

@@ -3,7 +3,7 @@ import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { noteForks } from "../../../src/backup/archive/forks.ts";
+import { markForksDamaged } from "../../../src/backup/archive/forks.ts";
 import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
@@ -31,7 +31,9 @@ test.each([
   "K5: with an unreadable object of waypoint %d, a folder is proven to have one history: %p",
   async (waypoint, isProven) => {
     const [history] = catalogueOf([log(3, 1), log(9, waypoint)]);
-    expect(await noteForks(new FaultyStore(), defined(history, "a history"), new Map())).toBe(isProven);
+    expect(await markForksDamaged(new FaultyStore(), defined(history, "a history"), new Map())).toBe(
+      isProven,
+    );
   },
 );
 
@@ -51,7 +53,7 @@ test.each([
   const history = await readHistoryCatalogue(store, "one");
   const damaged = new Map<string, string>();
   raw.calls.length = 0;
-  expect(await noteForks(store, history, damaged)).toBe(voided.length === 0);
+  expect(await markForksDamaged(store, history, damaged)).toBe(voided.length === 0);
   expect(history.objects.filter(({ name }) => damaged.has(name))).toMatchObject(
     voided.map((end) => ({ index: end })),
   );
@@ -66,5 +68,5 @@ test("K5: a base before a later waypoint of the same log is no fork", async () =
   const history = await readHistoryCatalogue(store, "one");
   for (const each of history.objects)
     if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
-  expect(await noteForks(store, history, new Map())).toBe(true);
+  expect(await markForksDamaged(store, history, new Map())).toBe(true);
 });

@@ -1,8 +1,8 @@
 import { expect, mock, test, spyOn } from "bun:test";
 import { readHistoryCatalogue, writeLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { entriesAfter } from "../../../src/backup/archive/log-reading.ts";
-import { Replay } from "../../../src/backup/archive/replay.ts";
+import { archivedEntriesAfter } from "../../../src/backup/archive/log-reading.ts";
+import { ArchiveReplay } from "../../../src/backup/archive/replay.ts";
 import { ScratchFile } from "../../../src/backup/archive/scratch-file.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -23,7 +23,7 @@ test("a replay follows terms, members and compactions, hides those from a histor
   const onProgress = mock();
   using reading = countedReading(store);
   await using replay = defined(
-    await Replay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()),
+    await ArchiveReplay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()),
     "it is intact",
   );
   expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
@@ -52,7 +52,7 @@ test.each([
   );
   const logs = names.map((each) => Object.assign({ name: formatObjectName(each), size }, each));
   raw.isDown = true;
-  await expect(entriesAfter(raw, logs, first, new Map()).next()).rejects.toThrow("injected");
+  await expect(archivedEntriesAfter(raw, logs, first, new Map()).next()).rejects.toThrow("injected");
   expect(raw.calls).toHaveLength(ahead);
 });
 
@@ -69,7 +69,7 @@ test("the log is read from the fewest objects, and ends at a gap", async () => {
   ] as const)
     await cluster.log(first, last);
   const logs = (await readHistoryCatalogue(store, "one")).objects.filter((each) => each.kind === "log");
-  const batches = await Array.fromAsync(entriesAfter(store, logs, 1, new Map()));
+  const batches = await Array.fromAsync(archivedEntriesAfter(store, logs, 1, new Map()));
   expect(batches.map((batch) => batch.map(({ index }) => index))).toEqual([
     [2, 3, 4],
     [5, 6],

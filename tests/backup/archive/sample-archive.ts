@@ -2,8 +2,8 @@
 import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
-import { formatObjectName, traced } from "../../../src/backup/archive/layout.ts";
-import { namedTimes } from "../../../src/backup/archive/times.ts";
+import { formatObjectName, traceField } from "../../../src/backup/archive/layout.ts";
+import { timesForLogName } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
@@ -19,7 +19,7 @@ import {
 } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { waypointAt } from "../../../src/engine/kv/state/lineage.ts";
+import { sampleChecksumAt } from "../../../src/engine/kv/state/lineage.ts";
 
 export const START_MS = Date.UTC(2026, 2, 1, 14);
 export const NO_IDS = { request: null, routed: null } as const;
@@ -46,7 +46,7 @@ export class SampleCluster {
   readonly states: SampleState[] = [];
   /** Whether its states and names have a lineage, as from release 0.4 on. */
   isTraced = false;
-  readonly #traces: ReturnType<typeof traced>[] = [];
+  readonly #traces: ReturnType<typeof traceField>[] = [];
   readonly #entries: Entry[] = [];
   readonly #store: ObjectStore;
   readonly #clusterId: string;
@@ -75,9 +75,13 @@ export class SampleCluster {
       machine.apply(index, decodeForApplying(command));
       if (this.isTraced) machine.record(entry);
       this.#traces.push(
-        traced(machine.size, machine.lineage.checksum, waypointAt(machine.lineage.waypoints, index)),
+        traceField(
+          machine.size,
+          machine.lineage.checksum,
+          sampleChecksumAt(machine.lineage.waypoints, index),
+        ),
       );
-      while (machine.store.reclaimer.tidy(true) !== null);
+      while (machine.store.reclaimer.reclaimStep(true) !== null);
       this.states.push({ index, revision: machine.revision, timeMs, digest: stateDigest(machine) });
     }
     return this;
@@ -97,7 +101,7 @@ export class SampleCluster {
     const { firstTimeMs, timeMs } =
       this.machine.clusterInfo.version < 4
         ? { firstTimeMs: times[first - 1] ?? 0, timeMs: Math.max(...times) }
-        : namedTimes(times.slice(first - 1));
+        : timesForLogName(times.slice(first - 1));
     const batch = {
       clusterId: this.#clusterId,
       entries,

@@ -9,7 +9,7 @@ import {
   type ObjectName,
   type OriginName,
   type QuietName,
-  type Trace,
+  type ObjectLineage,
 } from "../../../src/backup/archive/layout.ts";
 import { defined } from "../../../src/base/assert.ts";
 
@@ -22,7 +22,7 @@ export function atSecond(second: number): ArchivePoint {
   return { kind: "time", timeMs: secondMs(second) };
 }
 
-export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: Trace } {
+export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: ObjectLineage } {
   return { trace: { keys, checksum: 1, waypoint } };
 }
 

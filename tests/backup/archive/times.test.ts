@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
-import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
+import type { ArchiveReadContext } from "../../../src/backup/archive/replay.ts";
 import { alter, memoryArchive, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 import { entriesAt } from "../../../src/backup/archive/times.ts";
 import { noop } from "../../engine/storage/sample-log.ts";
@@ -24,7 +24,7 @@ async function jumped(version: number, errorMs: number, objectEntries: number) {
   return { raw, logs, store, directory: tmpdir(), wallMs: () => START_MS + 60_000 };
 }
 
-async function restored(reading: ArchiveReading, second: number): Promise<string> {
+async function restored(reading: ArchiveReadContext, second: number): Promise<string> {
   try {
     await using state = await openArchivedState(reading, null, {
       kind: "time",
@@ -82,7 +82,7 @@ test("a cluster with a jump does not answer for its successor", async () => {
   expect([await restored(reading, 8), await restored(reading, 32)]).toEqual(["gives 9.", "gives 3."]);
 });
 
-async function entriesAtSecond({ store }: Pick<ArchiveReading, "store">, second: number) {
+async function entriesAtSecond({ store }: Pick<ArchiveReadContext, "store">, second: number) {
   return entriesAt(
     store,
     await readHistoryCatalogue(store, "one"),

@@ -1,7 +1,7 @@
 import { expect, test, mock, spyOn } from "bun:test";
-import { readHistoryCatalogue, readLog } from "../../../src/backup/archive/archive-objects.ts";
+import { readHistoryCatalogue, readLogObject } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { proveArchive } from "../../../src/backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../src/backup/archive/proof.ts";
 import { verifyCluster } from "../../../src/backup/archive/verification.ts";
 import { objectBytes, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -17,7 +17,7 @@ async function verify(store: ObjectStore) {
 
 async function prove(store: ObjectStore, base: string): Promise<string | null> {
   using reading = countedReading(store);
-  return await proveArchive(reading, base);
+  return await testRestoreArchive(reading, base);
 }
 
 test("K6: a verification reads every object, and compares each later base and hash", async () => {
@@ -108,7 +108,9 @@ test("K5: a verification finds two histories in one folder", async () => {
 test("K6: a proof needs its base and an intact hash", async () => {
   const { raw, store } = memoryArchive();
   const [, base] = (await tenPuts(store)).bases;
-  await expect(proveArchive({ store, directory: "/dev/null" }, base)).rejects.toMatchObject({ code: "io" });
+  await expect(testRestoreArchive({ store, directory: "/dev/null" }, base)).rejects.toMatchObject({
+    code: "io",
+  });
   await expect(prove(store, hashAt(10))).rejects.toThrow("is not the name of a base");
   alter(raw, hashAt(10));
   expect(await prove(store, base)).toContain(hashAt(10));
@@ -133,11 +135,11 @@ test.each<[string, (own: Buffer, other: Buffer) => Buffer, string]>([
 test("a log object with too few entries, or a cut one, is damage", async () => {
   const { store } = memoryArchive();
   const [name] = (await tenPuts(store)).logs;
-  await expect(readLog(store, { name, firstIndex: 2, index: 5 })).rejects.toThrow(
+  await expect(readLogObject(store, { name, firstIndex: 2, index: 5 })).rejects.toThrow(
     "is damaged: it has 3 entries",
   );
   await store.put(name, (await objectBytes(store.get(name))).subarray(0, -1));
-  await expect(readLog(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({
+  await expect(readLogObject(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({
     code: "corruption",
   });
 });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
 import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
 import { ChunkReader } from "../../../src/backup/objects/chunk-reader.ts";
-import { ArchiveKey, decrypted, encrypted } from "../../../src/backup/objects/encryption.ts";
+import { ArchiveKey, decryptStream, encryptStream } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { objectBytes } from "../../../src/backup/objects/object-store.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -97,9 +97,11 @@ test.each([0, 65_535, 65_536, 65_537, MIB, MIB + 1])(
     const [encrypter, decrypter] = [new Encrypter(), new Decrypter()];
     encrypter.addRecipient(PUBLIC);
     decrypter.addIdentity(SECRET);
-    const written = await objectBytes(encrypted(KEY, chunksOf(content, 50_000)));
+    const written = await objectBytes(encryptStream(KEY, chunksOf(content, 50_000)));
     expect(content.equals(await decrypter.decrypt(written))).toBe(true);
-    const read = await objectBytes(decrypted(KEY, new ChunkReader(await encrypter.encrypt(content)), "file"));
+    const read = await objectBytes(
+      decryptStream(KEY, new ChunkReader(await encrypter.encrypt(content)), "file"),
+    );
     expect(read.equals(content)).toBe(true);
   },
 );

@@ -2,22 +2,22 @@ import { expect, test } from "bun:test";
 import { mayBeTooLarge } from "../../../src/backup/undo/cluster-history-source.ts";
 import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
+import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { errorWith, etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
-function pastWith(ofRevision: Moment, ofTime: Moment): HistorySource {
+function pastWith(ofRevision: RevisionTime, ofTime: RevisionTime): HistorySource {
   const moment: HistorySource["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
   return { kind: "cluster", moment } as HistorySource;
 }
 
 const SINCE = { kind: "time", timeMs: 1000, zone: "UTC" } as const;
-const UNKNOWN: Moment = { outcome: "unknown", revision: 1009, timeMs: 5000 };
+const UNKNOWN: RevisionTime = { outcome: "unknown", revision: 1009, timeMs: 5000 };
 
 test("a history since a time is known to be compacted, also if the oldest revision has no time", async () => {
-  const compacted: Moment = { outcome: "compacted", revision: 1008, timeMs: 0 };
+  const compacted: RevisionTime = { outcome: "compacted", revision: 1008, timeMs: 0 };
   expect(await momentBefore(pastWith(compacted, UNKNOWN), SINCE)).toEqual(compacted);
-  const whole: Moment = { outcome: "found", revision: 1, timeMs: 0 };
+  const whole: RevisionTime = { outcome: "found", revision: 1, timeMs: 0 };
   expect(await momentBefore(pastWith(whole, UNKNOWN), SINCE)).toEqual(UNKNOWN);
 });
 

@@ -3,11 +3,11 @@ import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-s
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { EtcdClient } from "../../../src/cli-client/etcd-client.ts";
 import type {
-  Change,
+  HistoryChange,
   ChangesPage,
   ChangesQuery,
-  Moment,
-  MomentQuery,
+  RevisionTime,
+  RevisionTimeQuery,
 } from "../../../src/engine/kv/history/history-types.ts";
 import { isInRange, singleKey, type KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
@@ -38,7 +38,7 @@ interface TxnRequest {
 const PAGE_CHANGES = 5;
 
 export class ModelCluster {
-  readonly log: (Change & { readonly isByUndo: boolean })[] = [];
+  readonly log: (HistoryChange & { readonly isByUndo: boolean })[] = [];
   readonly leases = new Set<bigint>();
   revision = 1;
   compactedRevision = 0;
@@ -56,7 +56,7 @@ export class ModelCluster {
   });
 
   /** Returns the live keys of a revision, also of a compacted one. */
-  at(revision: number = this.revision): ReadonlyMap<string, Change> {
+  at(revision: number = this.revision): ReadonlyMap<string, HistoryChange> {
     const last = new Map(
       this.log.filter((each) => each.revision <= revision).map((each) => [each.key, each]),
     );
@@ -173,7 +173,7 @@ export class ModelCluster {
     };
   }
 
-  #moment(query: MomentQuery): Moment {
+  #moment(query: RevisionTimeQuery): RevisionTime {
     const asked = "revision" in query ? query.revision : Infinity;
     if (asked > this.revision) return { outcome: "future", revision: this.revision, timeMs: 0 };
     if (asked < this.compactedRevision)

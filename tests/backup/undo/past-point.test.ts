@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatTime, parsePastPoint } from "../../../src/backup/undo/past-point.ts";
+import { formatZonedTime, parsePastPoint } from "../../../src/backup/undo/past-point.ts";
 
 const ZONE = "Europe/Berlin";
 /** 15:30 in Berlin. */
@@ -30,7 +30,7 @@ test.each([
 ])("%j is %s", (text, time, zone) => {
   const point = { kind: "time", timeMs: Date.parse(time), zone } as const;
   expect(parsePastPoint(text, NOW_MS, ZONE)).toEqual(point);
-  expect(parsePastPoint(formatTime(point.timeMs, zone), NOW_MS, ZONE)).toMatchObject({
+  expect(parsePastPoint(formatZonedTime(point.timeMs, zone), NOW_MS, ZONE)).toMatchObject({
     timeMs: point.timeMs,
   });
 });

@@ -3,7 +3,7 @@ import { tmpdir } from "node:os";
 import * as fc from "fast-check";
 import { BatchFile } from "../../../src/backup/batch-file.ts";
 import type { UndoStep } from "../../../src/backup/undo/undo-step.ts";
-import { Undo, type UndoGoal } from "../../../src/backup/undo/undo.ts";
+import { UndoOperation, type UndoGoal } from "../../../src/backup/undo/undo.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -13,12 +13,12 @@ async function undone(
   model: ModelCluster,
   goal: Omit<UndoGoal, "range">,
   meanwhile: (stop: AbortController) => void = () => {},
-): Promise<Undo> {
+): Promise<UndoOperation> {
   await using file = await BatchFile.create<UndoStep>(tmpdir());
   const stop = new AbortController();
   const { etcd, past } = model;
   const context = { etcd, cluster: past, source: past, file, signal: stop.signal, onProgress() {} };
-  const undo = await Undo.plan(
+  const undo = await UndoOperation.plan(
     { ...context, mayRetry: async () => true },
     { ...goal, range: keysWithPrefix("p") },
   );

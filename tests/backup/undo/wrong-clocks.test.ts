@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
 import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
 import { clockWarnings } from "../../../src/health/clocks.ts";
-import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
+import type { RevisionTime } from "../../../src/engine/kv/history/history-types.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
 
 test.each([
@@ -24,7 +24,7 @@ test("an unknown zone refuses only the times that need it", () => {
   for (const text of ["7", "1h", "14:05 +09:00"]) expect(parsePastPoint(text, 0, null)).not.toBeNull();
 });
 
-test.each<[Partial<Moment>, string]>([
+test.each<[Partial<RevisionTime>, string]>([
   [{ outcome: "ambiguous", lastCandidate: 7 }, "revisions 5 to 7"],
   [{ outcome: "future", clockMs: 1000 }, "the cluster has the time 1970"],
   [{ outcome: "found" }, "revisions 5 to 9"],

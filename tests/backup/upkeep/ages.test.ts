@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { Ages } from "../../../src/backup/upkeep/ages.ts";
+import { ObjectAges } from "../../../src/backup/upkeep/ages.ts";
 import { baseName, historyOf, secondMs } from "../archive/sample-names.ts";
 
 /** Returns the seconds of the objects that are old in the last round. A round is the time of day, and the seconds since the start. The period is 100 s. */
@@ -8,13 +8,13 @@ function oldOf(seconds: readonly number[], rounds: readonly (readonly number[])[
     ...seconds.map((second, at) => baseName(at + 1, { timeMs: secondMs(second), revision: second })),
   );
   let round: readonly number[] = [];
-  const ages = new Ages(
+  const ages = new ObjectAges(
     { wallMs: () => secondMs(round[0] ?? 0), steadyMs: () => 1e6 + 1000 * (round[1] ?? 0) },
     100_000,
   );
   let old: readonly number[] = [];
   for (round of rounds) {
-    const { isOld } = ages.judge(history, [history], ({ index }) => secondMs(seconds[index - 1] ?? 0));
+    const { isOld } = ages.beginRound(history, [history], ({ index }) => secondMs(seconds[index - 1] ?? 0));
     old = history.objects.filter(isOld).map(({ index }) => seconds[index - 1] ?? 0);
   }
   return old;

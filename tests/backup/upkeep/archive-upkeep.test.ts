@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
 import {
   readCatalogue,
-  readLog,
+  readLogObject,
   writeBase,
   writeHash,
   writeLog,
 } from "../../../src/backup/archive/archive-objects.ts";
 import { catalogueOf, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
-import { ArchiveUpkeep } from "../../../src/backup/upkeep/archive-upkeep.ts";
+import { ArchiveMaintenance } from "../../../src/backup/upkeep/archive-upkeep.ts";
 import { nullIfExpected, RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
@@ -44,9 +44,9 @@ class World {
     this.store = new EnvelopeStore(this.fake);
   }
 
-  agent(): ArchiveUpkeep {
+  agent(): ArchiveMaintenance {
     const clock = { wallMs: () => this.nowMs + this.errors.agent, steadyMs: () => this.nowMs };
-    return new ArchiveUpkeep({ store: this.store, keepMs: KEEP_MS, log: createLogger("test"), clock });
+    return new ArchiveMaintenance({ store: this.store, keepMs: KEEP_MS, log: createLogger("test"), clock });
   }
 
   entry(index: number): Entry {
@@ -78,7 +78,7 @@ class World {
   }
 
   /** Writes an object every minute, and a base every hour. */
-  async live(minutes: number, agent?: ArchiveUpkeep): Promise<void> {
+  async live(minutes: number, agent?: ArchiveMaintenance): Promise<void> {
     for (let minute = 0; minute < minutes; minute += 1) {
       if (minute % 60 === 0) await this.base();
       this.nowMs += MINUTE;
@@ -263,7 +263,7 @@ test("a damaged merged object is written again before its sources go", async () 
     await agent.run("one", true);
     expect(world.objects("log")).toHaveLength(count);
   }
-  expect(await readLog(world.store, merged)).toHaveLength(10);
+  expect(await readLogObject(world.store, merged)).toHaveLength(10);
 });
 
 longTest(
@@ -333,7 +333,7 @@ testSeeds(
     }
     for (const log of world.objects().filter((each) => each.kind === "log")) {
       if (damaged.has(world.fake.objects.get(log.name) ?? {})) continue;
-      const entries = await readLog(world.store, log);
+      const entries = await readLogObject(world.store, log);
       expect(entries).toEqual(entries.map(({ index }) => world.entry(index)));
     }
     expect(world.fake.calls.some((call) => call.startsWith("delete"))).toBe(true);

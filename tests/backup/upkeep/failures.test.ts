@@ -1,6 +1,6 @@
 import { expect, test, spyOn } from "bun:test";
 import { readCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
-import { ArchiveUpkeep } from "../../../src/backup/upkeep/archive-upkeep.ts";
+import { ArchiveMaintenance } from "../../../src/backup/upkeep/archive-upkeep.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { memoryArchive, put, SampleCluster, START_MS, tenPuts } from "../archive/sample-archive.ts";
@@ -21,7 +21,7 @@ test.each([
       : undefined;
   const clock = { wallMs: () => START_MS + 30_000, steadyMs: () => 0 };
   await expect(
-    new ArchiveUpkeep({ store, keepMs: 5000, log: createLogger("test"), clock }).run("one", true),
+    new ArchiveMaintenance({ store, keepMs: 5000, log: createLogger("test"), clock }).run("one", true),
   ).rejects.toThrow("locked");
   const logs = (await readCatalogue(store))[0]?.spans.at(-1)?.logs ?? [];
   expect(
@@ -36,7 +36,7 @@ async function aged() {
   raw.nowMs = () => START_MS;
   const sample = await tenPuts(store);
   const clock = { wallMs: () => START_MS + time.clock.nowMs(), steadyMs: () => time.clock.nowMs() };
-  const upkeep = new ArchiveUpkeep({ store, keepMs: 60_000, log: time.log, clock });
+  const upkeep = new ArchiveMaintenance({ store, keepMs: 60_000, log: time.log, clock });
   await upkeep.run("one", false);
   await time.pass(120_000);
   return { raw, store, time, upkeep, ...sample };

@@ -34,7 +34,7 @@ test("a log continues its file, and loses no line when that is full or was delet
   rmSync(path);
   log.write("eee\n");
   expect(readFileSync(path, "utf8")).toBe("eee\n");
-  await log.tidied;
+  await log.cleanupDone;
 });
 
 test.each<[Partial<Rotation>, string[]]>([
@@ -48,7 +48,7 @@ test.each<[Partial<Rotation>, string[]]>([
     await Bun.write(`${directory.path}/etcd-2001.log`, "other");
     const log = new RotatedLog(`${directory.path}/etcd.log`, { ...SMALL, ...limit, compresses: true });
     for (const line of ["aaa\n", "bbb\n", "ccc\n", "ddd\n"]) log.write(line);
-    await log.tidied;
+    await log.cleanupDone;
     expect(contents(directory.path)).toEqual(expected);
     expect(readdirSync(directory.path).filter((name) => !name.endsWith(".gz"))).toHaveLength(2);
   },

@@ -2,14 +2,14 @@
 import { defined } from "../../../src/base/assert.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { createEngine } from "../../../src/server/engine.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import {
-  grant,
+  leaseGrantRequest,
   request,
-  type EtcdRequest,
-  type Fields,
+  type SimEtcdRequest,
+  type ProtoFields,
 } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { range } from "../../../src/sim/world/cluster.ts";
 import type { SimProcess } from "../../../src/sim/world/process.ts";
@@ -31,7 +31,7 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
   const costs: Record<string, number[]> = {};
   const story = async (site: Site): Promise<void> => {
     const counts = startCountedMembers(site);
-    await site.adopt(site.machines[0]);
+    await site.adoptClusterOf(site.machines[0]);
     await site.sleep(5000);
     await runLoads(site, async (name, operations, load) => {
       await site.sleep(SETTLE_MS);
@@ -80,7 +80,7 @@ type Measure = (name: string, operations: number, load: () => Promise<unknown>) 
 
 async function runLoads(site: Site, measure: Measure): Promise<void> {
   const follower = await followerOf(site);
-  const call = (query: EtcdRequest): Promise<Fields> => succeed(site, follower, query);
+  const call = (query: SimEtcdRequest): Promise<ProtoFields> => succeed(site, follower, query);
   const alone = (operation: () => Promise<unknown>) => async (): Promise<void> => {
     for (let done = 0; done < LONE_CALLS; done++) {
       await operation();
@@ -100,9 +100,9 @@ async function runLoads(site: Site, measure: Measure): Promise<void> {
     alone(() => call(request("KV/Range", [1, "key"]))),
   );
 
-  for (const lease of [1n, 2n]) await call(grant(lease, 600));
+  for (const lease of [1n, 2n]) await call(leaseGrantRequest(lease, 600));
   let locks = 0;
-  const lock = (): Promise<Fields> =>
+  const lock = (): Promise<ProtoFields> =>
     call(request("v3lockpb.Lock/Lock", [1, "lock"], [2, 1 + (locks++ % 2)]));
   let held = await lock();
   const handOver = async (): Promise<void> => {
@@ -123,13 +123,13 @@ async function runLoads(site: Site, measure: Measure): Promise<void> {
   );
 }
 
-async function followerOf(site: Site): Promise<Machine> {
+async function followerOf(site: Site): Promise<SimMachine> {
   const status = await succeed(site, site.machines[0], request("Maintenance/Status"));
   const firstLeads = status.bigInteger(4) === status.messages(1)[0]?.bigInteger(2);
   return defined(site.machines[firstLeads ? 1 : 0], "a site has three machines");
 }
 
-async function succeed(site: Site, machine: Machine, query: EtcdRequest): Promise<Fields> {
+async function succeed(site: Site, machine: SimMachine, query: SimEtcdRequest): Promise<ProtoFields> {
   const answer = await site.call(machine, query);
   if (typeof answer === "string") throw new Error(`${query.method} has failed: ${answer}`);
   return answer;

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 import type { Settings } from "../../../src/cli/etcd/flag-table.ts";
-import { readSettings } from "../../../src/cli/etcd/image/image-settings.ts";
+import { readEtcdSettings } from "../../../src/cli/etcd/image/image-settings.ts";
 import { rootPasswordOf } from "../../../src/cli/etcd/secrets.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 
@@ -18,7 +18,7 @@ async function settingsOf(words: string): Promise<Settings> {
   const volumes = parts("volume:").map(([, path = ""]) => join(root, path));
   const variables = all.filter((word) => /^[A-Z]/.test(word)).map((word) => word.split("="));
   const args = all.filter((word) => word.startsWith("-"));
-  const settings = readSettings(args, Object.fromEntries(variables), { root, volumes });
+  const settings = readEtcdSettings(args, Object.fromEntries(variables), { root, volumes });
   return {
     ...settings,
     flags: { ...settings.flags, "data-dir": settings.flags["data-dir"]?.replace(root, "~") ?? null },
@@ -84,14 +84,14 @@ test("outside the image, Bitnami's variables open no port", () => {
     ETCD_VERSION: "3",
     ETCD_name: "b",
   };
-  expect(readSettings([], environment)).toMatchObject({
+  expect(readEtcdSettings([], environment)).toMatchObject({
     flags: { insecure: false, "data-dir": null, "listen-client-urls": [{ host: "localhost" }] },
     unknownVariables: ["ETCD_CFG_NAME", "ETCD_name"],
   });
 });
 
 test("an unusable password is refused, and Bitnami's own script is left to add root", async () => {
-  const { flags } = readSettings(["--data-dir=/nonexistent"], {});
+  const { flags } = readEtcdSettings(["--data-dir=/nonexistent"], {});
   await expect(rootPasswordOf({ ...flags, "root-password-file": "/dev/null" }, {})).rejects.toThrow(
     "is empty",
   );

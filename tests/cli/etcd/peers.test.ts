@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { formatUrl } from "../../../src/base/config/peers.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
-import { orderOf } from "../../../src/cli/etcd/peers/joining-flags.ts";
-import type { Machine } from "../../../src/cli/etcd/peers/machine.ts";
-import { findPlace, type Place } from "../../../src/cli/etcd/peers/own-place.ts";
+import { recoveryOrderOf } from "../../../src/cli/etcd/peers/joining-flags.ts";
+import type { LocalHost } from "../../../src/cli/etcd/peers/machine.ts";
+import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-place.ts";
 import { systemWithSecret } from "../../../src/cli/etcd/secrets.ts";
 import { parseOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { SystemNames } from "../../../src/net/dialing/system-names.ts";
@@ -17,15 +17,15 @@ const IPS: Readonly<Record<string, string[]>> = {
   "b.test": ["10.0.0.4"],
   "10.0.0.1": ["10.0.0.1"],
 };
-const MACHINE: Machine = {
+const MACHINE: LocalHost = {
   hostName: "kv-4.lan",
   hasAddress: (ip) => ip === "10.0.0.4",
   addressesOf: async (host) => IPS[host] ?? [],
   targetsOf: async (service) => (service === "_etcd-server._tcp.test" ? ["b.test:1", "a.test:1"] : []),
 };
 
-async function placeOf(args: string, machine: Partial<Machine> = {}): Promise<Place> {
-  return findPlace(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
+async function placeOf(args: string, machine: Partial<LocalHost> = {}): Promise<DiscoveredIdentity> {
+  return discoverIdentity(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
     ...MACHINE,
     ...machine,
   });
@@ -65,13 +65,13 @@ test.each([
 });
 
 test("the default data directory does not follow the host name", async () => {
-  const { flags } = await findPlace(readFlags(PATTERN.split(" "), {}), MACHINE);
+  const { flags } = await discoverIdentity(readFlags(PATTERN.split(" "), {}), MACHINE);
   expect(flags["data-dir"]).toEndWith("/default.etcd");
 });
 
 test("a pattern has three founders, and tells the ordinals of its own addresses only", async () => {
   const peers = (await placeOf(`${LIST}kv-{n}=http://V2{n}.test:238{n}`)).found?.peers;
-  expect((await peers?.founders())?.map(({ name }) => name)).toEqual(["kv-0", "kv-1", "kv-2"]);
+  expect((await peers?.initialMembers())?.map(({ name }) => name)).toEqual(["kv-0", "kv-1", "kv-2"]);
   const addresses = [
     "v20.test:2380",
     "v211.test:23811",
@@ -116,7 +116,7 @@ test.each([
   ["--replace-cluster=c --restore=f", { kind: "restore", clusterId: "c" }],
   ["--replace-cluster=c", { kind: "empty" }],
 ])("%s is an order", async (args, order) => {
-  expect(parseOrder(orderOf((await placeOf(`${PATTERN} ${args}`)).flags))).toMatchObject(order);
+  expect(parseOrder(recoveryOrderOf((await placeOf(`${PATTERN} ${args}`)).flags))).toMatchObject(order);
 });
 
 test("a bare force counts only without --auto-join", () => {
@@ -137,13 +137,13 @@ test("SRV records give all members the same names and order, and a failed lookup
   ]);
   using server = await NameServer.start({ records });
   const files = { hosts: [], search: ["test"], ndots: 5, hasOtherSources: false, servers: [server.address] };
-  const targetsOf: Machine["targetsOf"] = (service) => new SystemNames(() => files).targetsOf(service);
+  const targetsOf: LocalHost["targetsOf"] = (service) => new SystemNames(() => files).targetsOf(service);
   const args = "--discovery-srv=kv --name=z --initial-advertise-peer-urls=http://a.test:3";
   const peers = (await placeOf(args, { targetsOf })).found?.peers;
-  const founders = (await peers?.founders())?.map(({ name, url }) => `${name}=${url}`);
+  const founders = (await peers?.initialMembers())?.map(({ name, url }) => `${name}=${url}`);
   expect(founders).toEqual(["a=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
   server.fail("servfail");
-  const half: Machine["targetsOf"] = async (service) =>
+  const half: LocalHost["targetsOf"] = async (service) =>
     service.includes("ssl") ? targetsOf(service) : ["a.test:3"];
   await expect(placeOf(args, { targetsOf: half })).rejects.toThrow("ESERVFAIL");
 });

@@ -1,12 +1,12 @@
 /** Members follow the conventions of Kubernetes for clients. */
 import { expect, test } from "bun:test";
 import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
-import type { Platform, Poll } from "../../../src/server/lifecycle/model/platform.ts";
+import type { Platform, PollOptions } from "../../../src/server/lifecycle/model/platform.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 import { type MockApi, mockApi } from "./mock-api.ts";
 
-const IDLE: Poll = { maxAgeMs: Infinity };
+const IDLE: PollOptions = { maxAgeMs: Infinity };
 const POLLS = 20;
 
 function scale(api: MockApi, replicas: number): void {

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { isForServers } from "../../../src/auth/identity.ts";
+import { isPeerCertificate } from "../../../src/auth/identity.ts";
 import { KubernetesApi, type ApiAccess, type ApiObject } from "../../../src/cli/kubernetes/api.ts";
 import { createSecrets } from "../../../src/cli/kubernetes/secrets.ts";
 import { longTest } from "../../long-test.ts";
@@ -19,7 +19,7 @@ function expectComplete(objects: ReadonlyMap<string, ApiObject>): void {
   const member = new X509Certificate(file("kv-tls", "tls.crt"));
   const client = new X509Certificate(file("kv-client", "tls.crt"));
   expect([member.verify(publicKey), client.verify(publicKey)]).toEqual([true, true]);
-  expect([isForServers(member), isForServers(client)]).toEqual([true, false]);
+  expect([isPeerCertificate(member), isPeerCertificate(client)]).toEqual([true, false]);
   expect(member.checkHost("kv-7.kv-headless.storage.svc")).toBeDefined();
   expect(client.subject).toBe("CN=root");
   expect(file("kv", "etcd-root-password")).toHaveLength(36);

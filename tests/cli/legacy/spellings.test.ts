@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { currentSpelling } from "../../../src/cli/legacy/spellings.ts";
+import { rewriteLegacyArgs } from "../../../src/cli/legacy/spellings.ts";
 import { parseConfig } from "../../../src/base/config/config.ts";
 import { runCommand } from "../command-answer.ts";
 
@@ -16,7 +16,7 @@ test.each([
   ["--rejoin=3 --cluster-id c", "--cluster-id c --rejoin --peers 0,1,2"],
   ["put start transfer", "put start transfer"],
 ])("%s means %s", (old, current) => {
-  expect(currentSpelling(old.split(" ")).join(" ")).toBe(current);
+  expect(rewriteLegacyArgs(old.split(" ")).join(" ")).toBe(current);
 });
 
 test.each(["bench --help", "--mode server --help", "completion bash"])(

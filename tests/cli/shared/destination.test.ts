@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import type { GivenOptions } from "../../../src/cli/shared/command.ts";
-import { destinationOf, type Destination } from "../../../src/cli/shared/connection/destination.ts";
+import { connectionTargetOf, type ConnectionTarget } from "../../../src/cli/shared/connection/destination.ts";
 import * as terminal from "../../../src/cli/shared/terminal.ts";
 
 const SHELL = { ENDPOINTS: "https://a:1,https://b:1", CACERT: "ca", CERT: "c", KEY: "k", USER: "u:p:q" };
@@ -9,14 +9,14 @@ const NO_CREDENTIALS = { tlsFiles: null, user: null };
 async function resolved(
   given: GivenOptions,
   variables: GivenOptions = SHELL,
-): Promise<Destination & { remark: string }> {
+): Promise<ConnectionTarget & { remark: string }> {
   using remark = spyOn(terminal, "printRemark").mockResolvedValue();
   using cleanup = new DisposableStack();
   for (const [name, text] of Object.entries(variables)) {
     process.env[`ETCDCTL_${name}`] = text;
     cleanup.defer(() => void delete process.env[`ETCDCTL_${name}`]);
   }
-  return { ...(await destinationOf({ given, httpsOption: null })), remark: remark.mock.calls.join() };
+  return { ...(await connectionTargetOf({ given, httpsOption: null })), remark: remark.mock.calls.join() };
 }
 
 test.each<[GivenOptions, object]>([

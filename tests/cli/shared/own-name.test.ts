@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { hiddenNameWarning } from "../../../src/cli/shared/own-name.ts";
+import { loopbackNameWarning } from "../../../src/cli/shared/own-name.ts";
 
 const PEERS = [
   { id: 0, address: "db1:9001" },
@@ -7,7 +7,7 @@ const PEERS = [
 ];
 
 function warningWith(hosts: Readonly<Record<string, string>>): Promise<string | null> {
-  return hiddenNameWarning(0, PEERS, async (host) => {
+  return loopbackNameWarning(0, PEERS, async (host) => {
     const address = hosts[host];
     if (address === undefined) throw new Error("ENOTFOUND");
     return { address };

@@ -1,6 +1,6 @@
 /** Users, roles and rights. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { describe, expect } from "bun:test";
-import { CALLS, KINDS } from "../../../src/auth/call-rights.ts";
+import { CALL_KIND_BY_PATH, REQUIRED_PRIVILEGES } from "../../../src/auth/call-rights.ts";
 import { afterLongTests, beforeLongTests } from "../../long-hooks.ts";
 import { longTest } from "../../long-test.ts";
 import { bytes, failure, prefix, type CallSettings, type EtcdApi, type Response } from "./etcd-api.ts";
@@ -456,9 +456,12 @@ describe("while authentication is enabled", () => {
 
     longTest("no call of etcd's services forgets to check its caller", async () => {
       const forgotten: string[] = [];
-      for (const [path, kind] of CALLS) {
+      for (const [path, kind] of CALL_KIND_BY_PATH) {
         const [, packageName = "", service = "", method = ""] = /^\/(.*)\.(\w+)\/(\w+)$/.exec(path) ?? [];
-        if (!/^(?:etcdserverpb|v3\w+pb)$/.test(packageName) || KINDS[kind].authenticated === "anybody")
+        if (
+          !/^(?:etcdserverpb|v3\w+pb)$/.test(packageName) ||
+          REQUIRED_PRIVILEGES[kind].authenticated === "anybody"
+        )
           continue;
         const stream = client.stream<object>(`${service}/${method}`);
         const key = bytes("k");

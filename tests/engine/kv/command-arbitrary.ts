@@ -2,7 +2,7 @@ import * as fc from "fast-check";
 import type { ByteString } from "../../../src/base/byte-string.ts";
 import type {
   Command,
-  WriteIds,
+  CommandIds,
   PutCommand,
   PutManyCommand,
   RoutedCall,
@@ -44,7 +44,7 @@ export function putMany(
   return { kind: "putMany", writes: writes.map(([key, value]) => ({ key, value })), ...namesOf(ids) };
 }
 
-function namesOf({ request, routed }: Ids): WriteIds {
+function namesOf({ request, routed }: Ids): CommandIds {
   return {
     request: request === undefined ? null : { clientId: request[0], requestId: request[1] },
     routed: routed === undefined ? null : routedCall(...routed),

@@ -1,27 +1,31 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
-import { awaitable, DamagedValues, type ValueName } from "../../../src/engine/kv/damaged-values.ts";
-import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
+import {
+  repairableOrThrow,
+  DamagedValues,
+  type ValueIdentity,
+} from "../../../src/engine/kv/damaged-values.ts";
+import { FULL_KEY_RANGE } from "../../../src/engine/kv/store/revision-store.ts";
 import { Stamped } from "./history/stamped.ts";
 
-const VALUE: ValueName = { key: "k", modRevision: 2, valueLength: 1, valueChecksum: 0 };
+const VALUE: ValueIdentity = { key: "k", modRevision: 2, valueLength: 1, valueChecksum: 0 };
 
 test("G6: a reader waits for a damaged value until its search is abandoned", () => {
   const values = new DamagedValues();
   values.onFound = () => {};
-  const damaged = values.note(1, VALUE, "bad checksum");
+  const damaged = values.recordDamage(1, VALUE, "bad checksum");
   expect(damaged).toMatchObject({ id: 1, value: VALUE, search: "sought" });
-  expect(awaitable(damaged)).toBe(damaged);
+  expect(repairableOrThrow(damaged)).toBe(damaged);
   values.abandon();
   expect(damaged.search).toBe("abandoned");
   // Without `void`, toThrow would accept an error that is returned.
-  expect(() => void awaitable(damaged)).toThrow("bad checksum");
+  expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: a reader does not wait in a store that is not repaired", () => {
-  const damaged = new DamagedValues().note(1, VALUE, "bad checksum");
+  const damaged = new DamagedValues().recordDamage(1, VALUE, "bad checksum");
   expect(damaged.search).toBe("abandoned");
-  expect(() => void awaitable(damaged)).toThrow("bad checksum");
+  expect(() => void repairableOrThrow(damaged)).toThrow("bad checksum");
 });
 
 test("G6: an entry names the damaged value that it waits for, until a copy arrives", () => {
@@ -30,13 +34,13 @@ test("G6: an entry names the damaged value that it waits for, until a copy arriv
   const values = machine.store.segments.damaged;
   values.onFound = () => {};
   const id = machine.store.idAt("k", Infinity) ?? expect.unreachable();
-  const damaged = values.note(id, { ...VALUE, valueChecksum: crc32("v") }, "bad checksum");
-  const compare = [{ range: ALL_KEYS, field: "value", relation: "equal", operand: "v" }] as const;
-  const success = [{ kind: "delete", range: ALL_KEYS, wantsFormer: false }] as const;
+  const damaged = values.recordDamage(id, { ...VALUE, valueChecksum: crc32("v") }, "bad checksum");
+  const compare = [{ range: FULL_KEY_RANGE, field: "value", relation: "equal", operand: "v" }] as const;
+  const success = [{ kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false }] as const;
   const operation = { kind: "transaction", compare, success, failure: [] } as const;
   expect(machine.begin(2, { kind: "operation", operation, request: null, routed: null })).toBeNull();
-  expect(machine.awaited).toBe(damaged);
+  expect(machine.blockingValue).toBe(damaged);
   expect(values.accept(damaged, Buffer.from("v"))).toBe(true);
   while (machine.isApplying) machine.resume();
-  expect([machine.awaited, machine.size]).toEqual([null, 0]);
+  expect([machine.blockingValue, machine.size]).toEqual([null, 0]);
 });

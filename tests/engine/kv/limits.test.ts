@@ -5,7 +5,7 @@ import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/co
 import { limitProblem, type Limit } from "../../../src/engine/kv/limits.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
-import { restoredBeginning } from "../../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../src/engine/storage/recovery/restored-state.ts";
 
 const LIMIT: Limit = { scope: "prefix", name: "a/\xff", keys: 0, writesPerSecond: 5, isDryRun: false };
 
@@ -36,7 +36,7 @@ test("a snapshot and a restore keep the limits, at a cluster version that knows 
   for (const section of after({ kind: "limit", limit: LIMIT }).freeze().sections())
     expect(loader.add(section)).toBeNull();
   const backup = { info: { position: { index: 1, term: 1 } }, state: defined(loader.finish(), "a state") };
-  const { snapshot } = restoredBeginning(backup, { clusterId: "new", members: [] });
+  const { snapshot } = restoredInitialState(backup, { clusterId: "new", members: [] });
   expect(snapshot.state.clusterInfo).toMatchObject({ limits: [LIMIT], version: 3 });
 });
 

@@ -5,7 +5,7 @@ import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/co
 import type { OperationCommand } from "../../../src/engine/kv/commands/command.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import type { Operation } from "../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import { machineAfter } from "./machines.ts";
 import { ALL_KEYS, fixtureOf, replay, type Recording } from "./released-log/replay.ts";
 
@@ -19,7 +19,7 @@ for (const commit of ["08cada9", "afa4fc6c", "95f98a20"]) {
   });
 }
 
-function transaction(success: readonly Operation[]): OperationCommand {
+function transaction(success: readonly KvOperation[]): OperationCommand {
   return { kind: "operation", operation: { kind: "transaction", compare: [], success, failure: [] }, ...IDS };
 }
 

@@ -6,7 +6,7 @@ import { complete, Pace } from "../../../src/engine/kv/steps.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
 import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/txn/transaction-run.ts";
-import type { RangeOperation, RangeResult, Transaction } from "../../../src/engine/kv/txn/transaction.ts";
+import type { RangeOperation, RangeResult, TxnOperation } from "../../../src/engine/kv/txn/transaction.ts";
 import type { VersionNumbers } from "../../../src/engine/kv/store/writing/store-writer.ts";
 
 /** A key with its value, as etcd describes it. */
@@ -42,7 +42,7 @@ export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeR
 }
 
 /** Runs a transaction as an entry of 08cada9, without committing it. */
-export function outcomeIn(store: RevisionStore, transaction: Transaction): TransactionOutcome {
+export function outcomeIn(store: RevisionStore, transaction: TxnOperation): TransactionOutcome {
   const run = { store, writer: store.writer, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
   return complete(runTransaction(run, transaction));
 }
@@ -58,5 +58,5 @@ export function changesIn(store: RevisionStore, range: KeyRange, since: number):
 
 /** Frees and collects all that can be. */
 export function tidy(store: RevisionStore): void {
-  while (store.reclaimer.tidy(true) !== null);
+  while (store.reclaimer.reclaimStep(true) !== null);
 }

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
-import { Deadlines, type Deadline } from "../../../src/engine/lease/deadlines.ts";
+import { DeadlineHeap, type DeadlineItem } from "../../../src/engine/lease/deadlines.ts";
 
 test("the earliest deadline is first after any additions, moves and removals", () => {
   const random = new Random(1);
-  const deadlines = new Deadlines<Deadline>();
+  const deadlines = new DeadlineHeap<DeadlineItem>();
   const items = Array.from({ length: 20 }, () => ({ endsAtMs: 0, position: -1 }));
-  const present = new Set<Deadline>();
+  const present = new Set<DeadlineItem>();
   for (let step = 0; step < 2000; step++) {
     const item = defined(items[random.int(0, items.length - 1)], "an item");
     if (random.int(0, 2) === 0) {

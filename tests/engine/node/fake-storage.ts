@@ -8,7 +8,7 @@ import { entryByteLength, type Entry, type MemberId } from "../../../src/engine/
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type {
-  Recovered,
+  RecoveredStorage,
   SnapshotContent,
   IncomingSnapshot,
   SnapshotWriter,
@@ -107,7 +107,7 @@ export class FakeStorage implements Storage {
   }
 
   /** Returns what a starting server finds. */
-  recovered(serverId: MemberId, members: Configuration): Recovered {
+  recovered(serverId: MemberId, members: Configuration): RecoveredStorage {
     [this.prepared, this.received, this.openSources] = [null, null, 0];
     const { hardState, snapshot, base, entries } = this;
     return {

@@ -7,7 +7,7 @@ import {
   type ReadsParts,
 } from "../../../src/engine/node/linearizable-reads.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
-import type { ReadOutcome } from "../../../src/engine/raft/batch.ts";
+import type { ReadIndexOutcome } from "../../../src/engine/raft/batch.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
 import { FakeContext } from "./fake-context.ts";
 
@@ -40,9 +40,9 @@ class Server extends FakeContext {
     wake: this.wake,
   });
 
-  turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadOutcome[]): void {
+  turn(changes: Partial<RaftStatus> = {}, ...outcomes: ReadIndexOutcome[]): void {
     this.status = { ...this.status, ...changes };
-    this.reads.ask();
+    this.reads.requestReadIndex();
     this.reads.settle(outcomes, this.status);
   }
 

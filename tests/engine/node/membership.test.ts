@@ -1,6 +1,6 @@
 /** Configuration changes. Server 0 leads at first. */
 import { describe, expect, test } from "bun:test";
-import type { ChangeOutcome } from "../../../src/engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../../src/engine/node/pending-proposals.ts";
 import {
   initialConfiguration,
   votersOf,
@@ -14,7 +14,7 @@ async function change(
   cluster: NodeCluster,
   id: MemberId,
   wanted: ConfigurationChange,
-): Promise<ChangeOutcome> {
+): Promise<ConfigurationChangeOutcome> {
   for (let i = 0; ; i += 1) {
     const outcome = await cluster.finish(cluster.node(id).changeConfiguration(wanted));
     if (outcome.kind !== "refused" || outcome.why !== "notReady" || i === 100) return outcome;

@@ -58,8 +58,8 @@ test.each([
       await clock.advance(replyMs);
       ended(true);
     }
-    expect(pipeline.isWide).toBe(isWide);
+    expect(pipeline.hasHighBandwidth).toBe(isWide);
     await clock.advance(250);
-    expect(pipeline.isWide).toBe(false);
+    expect(pipeline.hasHighBandwidth).toBe(false);
   },
 );

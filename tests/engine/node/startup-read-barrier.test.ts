@@ -1,7 +1,7 @@
 import { expect, mock, spyOn, test } from "bun:test";
 import type { LinearizableReads } from "../../../src/engine/node/linearizable-reads.ts";
 import { StartupReadBarrier } from "../../../src/engine/node/startup-read-barrier.ts";
-import type { Recovered } from "../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 import { members } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
 
@@ -24,7 +24,7 @@ test.each<[string, object, boolean]>([
   const raft = { status: () => ({ ...ONLY_VOTER, ...status }) };
   const { context, machine } = Object.assign(new FakeContext(), { raft });
   const reads = { lowestReadIndex: Infinity };
-  const recovered = { committed: { index: 0, coversServed: false } } as Recovered;
+  const recovered = { committed: { index: 0, coversServed: false } } as RecoveredStorage;
   const readBarrier = new StartupReadBarrier(context, reads as LinearizableReads, recovered);
   expect(readBarrier.hasResumed).toBe(false);
   machine.skip(1);
@@ -48,7 +48,7 @@ test.each([
     const readBarrier = new StartupReadBarrier(
       context,
       { lowestReadIndex } as LinearizableReads,
-      {} as Recovered,
+      {} as RecoveredStorage,
     );
     status.commitIndex = 3;
     machine.skip(1);
@@ -64,7 +64,7 @@ test("P12: after a crash, a server asks for read indexes, with pauses, until it 
   const readBarrier = new StartupReadBarrier(
     node.context,
     reads as unknown as LinearizableReads,
-    {} as Recovered,
+    {} as RecoveredStorage,
   );
   const askedAfter = async (ms: number): Promise<number> => {
     await node.pass(ms);

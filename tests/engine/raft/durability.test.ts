@@ -5,7 +5,7 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { Durability } from "../../../src/engine/raft/durability.ts";
 import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { TestServer } from "./harness.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -187,7 +187,7 @@ describe("durability compared with a simple model", () => {
             const entries = Array.from({ length: amount }, (_, i) => ({
               index: index + i,
               term: 1,
-              payload: command("x"),
+              payload: textCommand("x"),
             }));
             log.push(...entries);
             durability.append(entries);

@@ -116,7 +116,7 @@ test("P6, E12: a server with a full disk does not stand", () => {
 
 test("E12, E15: a server that gives way does not hold up a rival that comes after it", () => {
   const server = new TestServer().lead();
-  server.turn((raft) => raft.giveWay("stepDown"));
+  server.turn((raft) => raft.resignLeadership("stepDown"));
   server.turn((raft) => raft.memberReturned());
   expect(grantsPreVote(server, 2, [1, 1])).toBe(true);
   server.answerTo(appendEntries(2, [1, 1], { leaderId: 1 }));

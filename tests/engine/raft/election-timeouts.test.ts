@@ -1,6 +1,6 @@
 /** Members with different election timeouts. */
 import { expect, test } from "bun:test";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { TestServer } from "./harness.ts";
 import { accepted, appendEntries, logOf, requestVote, timeoutNow } from "./raft-values.ts";
 
@@ -94,8 +94,8 @@ test.each([
       for (const { to, request } of leader.takeSent())
         leader.receive(to, request, { ...accepted(1), electionTimeoutMs: to === 1 ? first : second });
     const { requests } = leader.turn((raft) => {
-      raft.propose(command("b"));
-      return raft.takeBatch({ due: [], wide: [], rests: () => true });
+      raft.propose(textCommand("b"));
+      return raft.takeBatch({ due: [], highBandwidth: [], isThrottled: () => true });
     });
     expect(requests.map(({ to }) => to)).toEqual(receivers);
   },

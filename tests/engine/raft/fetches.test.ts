@@ -142,7 +142,7 @@ test("R5: a follower that has lost acknowledged entries gets the snapshot if the
 test("an answer is dropped if the server no longer leads", () => {
   const leader = leaderWith(0);
   returnWith(leader, 2);
-  leader.turn((raft) => raft.giveWay("stepDown"));
+  leader.turn((raft) => raft.resignLeadership("stepDown"));
   leader.takeSent();
   answer(leader);
   expect(leader.takeSent()).toEqual([]);

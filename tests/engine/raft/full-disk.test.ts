@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { TestServer } from "./harness.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -93,7 +93,7 @@ describe("P6: a server whose disk is full", () => {
   test("P6: accepts no proposals", () => {
     const leader = new TestServer().lead();
     leader.fillDisk();
-    expect(leader.turn((raft) => raft.propose(command("a")))).toEqual({ kind: "diskFull" });
+    expect(leader.turn((raft) => raft.propose(textCommand("a")))).toEqual({ kind: "diskFull" });
     leader.freeDiskSpace();
     expect(leader.propose("a")).toBe(true);
   });

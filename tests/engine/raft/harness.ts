@@ -14,9 +14,9 @@ export class TestServer extends ManualServer {
     return this.log.map(({ term }) => term);
   }
 
-  protected override obey(batch: Batch): void {
+  protected override processBatch(batch: Batch): void {
     this.batches.push(batch);
-    super.obey(batch);
+    super.processBatch(batch);
   }
 
   ask(request: Request): RpcId {

@@ -3,7 +3,7 @@ import { defined } from "../../../src/base/assert.ts";
 import { entryByteLength, type MemberId } from "../../../src/engine/raft/entry.ts";
 import type { AppendEntries } from "../../../src/engine/raft/message.ts";
 import { TestServer } from "./harness.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -147,14 +147,14 @@ describe("proposals", () => {
 
   test("Raft §5.1: only a leader accepts a proposal; other servers name the leader they know", () => {
     const follower = new TestServer();
-    const propose = () => follower.turn((raft) => raft.propose(command("a")));
+    const propose = () => follower.turn((raft) => raft.propose(textCommand("a")));
     expect(propose()).toEqual({ kind: "notLeader", leaderId: null });
     follower.answerTo(appendEntries(1, [0, 0], { leaderId: 2 }));
     expect(propose()).toEqual({ kind: "notLeader", leaderId: 2 });
     follower.tick(10);
     expect(propose()).toEqual({ kind: "notLeader", leaderId: null });
     const leader = new TestServer().lead();
-    expect(leader.turn((raft) => raft.propose(command("a")))).toEqual({
+    expect(leader.turn((raft) => raft.propose(textCommand("a")))).toEqual({
       kind: "accepted",
       index: 2,
       term: 1,

@@ -4,7 +4,7 @@ import { AssertionError } from "../../../src/base/assert.ts";
 import { type Entry, entryByteLength, type Term } from "../../../src/engine/raft/entry.ts";
 import { Log } from "../../../src/engine/raft/log.ts";
 import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { entriesOf, logOf } from "./raft-values.ts";
 
 /** A log that was never compacted. */
@@ -21,7 +21,7 @@ const anyTerms: fc.Arbitrary<readonly Term[]> = fc
 const anyEntries: fc.Arbitrary<readonly Entry[]> = fc
   .array(fc.nat(300), { maxLength: 20 })
   .map((sizes) =>
-    sizes.map((byteLength, i) => ({ index: i + 1, term: 1, payload: command("x", byteLength) })),
+    sizes.map((byteLength, i) => ({ index: i + 1, term: 1, payload: textCommand("x", byteLength) })),
   );
 
 describe("the log", () => {

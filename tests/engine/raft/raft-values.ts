@@ -10,13 +10,13 @@ import type {
   RequestVote,
   TimeoutNow,
 } from "../../../src/engine/raft/message.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 
 /** Returns entries after `afterIndex` with these terms. Equal index and term give the same command. */
 export function entriesOf(afterIndex: LogIndex, ...terms: readonly Term[]): readonly Entry[] {
   return terms.map((term, i) => {
     const index = afterIndex + 1 + i;
-    return { index, term, payload: command(`${index} of term ${term}`) };
+    return { index, term, payload: textCommand(`${index} of term ${term}`) };
   });
 }
 

@@ -2,9 +2,9 @@ import { describe, expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
-import { COMMAND_BYTES, command } from "../../../src/sim/scenario/text-command.ts";
+import { COMMAND_BYTES, textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
-import { PLAIN_LINKS } from "../../../src/engine/raft/links.ts";
+import { DEFAULT_LINKS } from "../../../src/engine/raft/links.ts";
 import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
@@ -52,7 +52,7 @@ describe("a follower that lags behind", () => {
 
   test("then the leader writes new entries when it sends them, or when no reply is awaited any more", () => {
     const leader = new TestServer({ options: { pipelinesOnlyFullBatches: true } }).lead();
-    const propose = (key: string) => leader.turn((raft) => void raft.propose(command(key)));
+    const propose = (key: string) => leader.turn((raft) => void raft.propose(textCommand(key)));
     const durable = () => {
       leader.persist();
       return leader.status.durableIndex;
@@ -73,7 +73,7 @@ describe("a follower that lags behind", () => {
 
   test("a leader that is not set so writes new entries at once, also those that it cannot send yet", () => {
     const leader = new TestServer({ options: { maxInflight: 1 } }).lead();
-    for (const key of ["a", "b"]) leader.turn((raft) => void raft.propose(command(key)));
+    for (const key of ["a", "b"]) leader.turn((raft) => void raft.propose(textCommand(key)));
     leader.persist();
     expect([sentTo(leader, 1).map(shapeOf), leader.status.durableIndex]).toEqual([["1+1"], 3]);
   });
@@ -81,8 +81,8 @@ describe("a follower that lags behind", () => {
   test("R7: gets larger batches only if its link is wide", () => {
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
     leader.turn((raft) => {
-      for (let n = 0; n < 6; n++) raft.propose(command("key", 800));
-      const { requests } = raft.takeBatch({ ...PLAIN_LINKS, wide: [1] });
+      for (let n = 0; n < 6; n++) raft.propose(textCommand("key", 800));
+      const { requests } = raft.takeBatch({ ...DEFAULT_LINKS, highBandwidth: [1] });
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
       expect(appendsIn(requests, 2).map(shapeOf).slice(0, 2)).toEqual(["1+1", "2+1"]);
     });
@@ -96,9 +96,9 @@ describe("a follower that lags behind", () => {
     expect(single?.entries).toHaveLength(1);
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
     leader.turn((raft) => {
-      raft.propose(command("small"));
-      raft.propose(command("large", 5000));
-      raft.propose(command("small"));
+      raft.propose(textCommand("small"));
+      raft.propose(textCommand("large", 5000));
+      raft.propose(textCommand("small"));
     });
     expect(sentTo(leader, 1).map(shapeOf)).toEqual(["1+1", "2+1", "3+1"]);
   });

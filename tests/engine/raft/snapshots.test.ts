@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { OutgoingRequest } from "../../../src/engine/raft/batch.ts";
 import type { InstallSnapshot } from "../../../src/engine/raft/message.ts";
 import { TestServer } from "./harness.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import {
   accepted,
   appendEntries,
@@ -50,7 +50,7 @@ describe("compaction", () => {
     server.tick(10);
     server.persist();
     server.turn((raft) => {
-      raft.propose(command("a"));
+      raft.propose(textCommand("a"));
       raft.compact({ index: 1, term: 1 }, 1);
     });
     expect(server.batches.at(-1)?.persist?.writes).toMatchObject([

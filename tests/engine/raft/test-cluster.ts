@@ -1,10 +1,10 @@
 import { assert, defined } from "../../../src/base/assert.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
-import { Cluster, type Message } from "../../../src/sim/scenario/cluster.ts";
+import { ManualCluster, type Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 
 /** A cluster that can also run by itself. */
-export class TestCluster extends Cluster {
+export class TestCluster extends ManualCluster {
   /** How often the disk of a leader became full. */
   fullLeaders = 0;
 

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type { OutgoingRequest } from "../../../src/engine/raft/batch.ts";
 import type { TimeoutNow } from "../../../src/engine/raft/message.ts";
 import { TestServer } from "./harness.ts";
-import { command } from "../../../src/sim/scenario/text-command.ts";
+import { textCommand } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, members, timeoutNow, voteReply } from "./raft-values.ts";
 
 const stands = { kind: "timeoutNowReply", term: 1, success: true } as const;
@@ -29,7 +29,7 @@ describe("a leader that transfers leadership", () => {
     const entries = leader.takeSent();
     expect(leader.transfer(2)).toEqual({ kind: "accepted", to: 2 });
     expect(leader.status).toMatchObject({ role: "leader", transferTo: 2 });
-    expect(leader.turn((raft) => raft.propose(command("b")))).toEqual({ kind: "transferring", to: 2 });
+    expect(leader.turn((raft) => raft.propose(textCommand("b")))).toEqual({ kind: "transferring", to: 2 });
     expect(leader.change({ kind: "remove", id: 1 })).toEqual({ kind: "refused", why: "transferring" });
     expect(calls(leader.takeSent())).toEqual([]);
     for (const { to, request } of entries) if (to === 2) leader.receive(to, request, accepted(1));
@@ -174,7 +174,7 @@ test.each([
 
 test("a leader that has given way stays out of two elections, and then stands again", () => {
   const server = new TestServer().lead();
-  server.turn((raft) => raft.giveWay("stepDown"));
+  server.turn((raft) => raft.resignLeadership("stepDown"));
   for (let ticks = 0; ticks < 25; ticks++) server.tick();
   expect(server.status.role).toBe("follower");
   expect(server.elect().status.currentTerm).toBe(2);

@@ -3,10 +3,10 @@ import { defined } from "../../../src/base/assert.ts";
 import { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import type { FileScrubber } from "../../../src/engine/storage/file-scrubber.ts";
 import { Reserve } from "../../../src/engine/storage/fs/reserve.ts";
-import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../../src/engine/storage/log/log-file.ts";
 import { countRebuilds } from "../../../src/engine/storage/rebuild/damaged-files.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { saveUsers, scrubbedUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
+import { saveUsers, usersFileForScrubber, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node/node-cluster.ts";
 import { longTest } from "../../long-test.ts";
@@ -30,7 +30,7 @@ async function sample() {
   const scrubber = defined(member.storage.fileScrubber, "real storage has one");
   const save = (): Promise<void> => saveUsers(member.fs, STATE_DIR, IDENTITY, new AuthState());
   await save();
-  scrubber.add(scrubbedUsers(member.fs, USERS, save));
+  scrubber.add(usersFileForScrubber(member.fs, USERS, save));
   const found: string[] = [];
   scrubber.onDamage = ({ path }) => void found.push(path);
   return { disk, member, scrubber, found };
@@ -70,14 +70,14 @@ test("intact files are left alone", async () => {
 longTest.each([FILES.stateFile, CHECKPOINT, LOG])(
   "P13: a flipped bit anywhere in %s is reported once, and a checkpoint replaces the file",
   async (path) => {
-    const { length } = withoutPadding(await contentOf((await sample()).member, path));
+    const { length } = stripLogPadding(await contentOf((await sample()).member, path));
     for (let at = length - 1; at >= 0; at -= 7) {
       const { disk, member, scrubber, found } = await sample();
       await flip(member, path, at);
       await pass(scrubber);
       await pass(scrubber);
       expect([found, scrubber.takeReplaced()]).toEqual([[path], []]);
-      expect(scrubber.mendedThrough(4)).toBe(path === LOG ? 4 : 0);
+      expect(scrubber.compactionIndexForRepair(4)).toBe(path === LOG ? 4 : 0);
       await member.checkpoint();
       expect(scrubber.takeReplaced()).toMatchObject([{ path }]);
       disk.killAll();
@@ -124,10 +124,10 @@ test("I8: the copy of a damaged file takes nothing from the reserve", async () =
 
 test("P13: entries for a follower are not read from a damaged log file, which gets no more entries", async () => {
   const { member, scrubber, found } = await sample();
-  await flip(member, LOG, withoutPadding(await contentOf(member, LOG)).length - 3);
+  await flip(member, LOG, stripLogPadding(await contentOf(member, LOG)).length - 3);
   expect([await member.storage.readLog(3, ALL_ENTRIES), found]).toEqual([null, [LOG]]);
   await member.write(put("d", "3"));
-  expect([scrubber.mendedThrough(3), scrubber.mendedThrough(5)]).toEqual([null, 4]);
+  expect([scrubber.compactionIndexForRepair(3), scrubber.compactionIndexForRepair(5)]).toEqual([null, 4]);
   expect(member.fs.exists(`${FILES.directory}/log-0000000000000005.bin`)).toBe(true);
 });
 

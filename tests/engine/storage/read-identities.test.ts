@@ -4,7 +4,7 @@ import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile, readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { MEMBERS } from "./sample-log.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 
 const STATE_DIR = "/state";
 
@@ -14,11 +14,11 @@ async function directory(): Promise<FileSystem> {
   return fs;
 }
 
-function identityOf(serverId: number, clusterId = "a"): Identity {
+function identityOf(serverId: number, clusterId = "a"): ServerIdentity {
   return { clusterId, serverId, members: MEMBERS };
 }
 
-async function write(fs: FileSystem, name: string, identity: Identity): Promise<void> {
+async function write(fs: FileSystem, name: string, identity: ServerIdentity): Promise<void> {
   const content = encodeStateFile({
     identity,
     hardState: INITIAL_HARD_STATE,

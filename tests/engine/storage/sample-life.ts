@@ -12,7 +12,7 @@ import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type { MemoryFileSystem } from "../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import type { Recovered, Storage } from "../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage, Storage } from "../../../src/engine/storage/storage.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import {
   append,
@@ -198,7 +198,7 @@ function written(before: Durable, write: LogWrite): Durable {
 }
 
 /** Expects a restart to find everything acknowledged, and of the call in flight nothing, a first part, or all. */
-export function expectReachable(found: Recovered, { acknowledged, inFlight }: Progress): void {
+export function expectReachable(found: RecoveredStorage, { acknowledged, inFlight }: Progress): void {
   const before = acknowledged ?? NEWBORN;
   if (isSame(found, before)) return;
   if (inFlight !== null) {
@@ -214,7 +214,11 @@ export function expectReachable(found: Recovered, { acknowledged, inFlight }: Pr
 }
 
 /** Returns the states that a crash may leave between two states. Of an append or a truncation, a part may be done. */
-function between(state: Durable, next: Durable, { base, entries }: Recovered["log"]): readonly Durable[] {
+function between(
+  state: Durable,
+  next: Durable,
+  { base, entries }: RecoveredStorage["log"],
+): readonly Durable[] {
   if (next.snapshot !== state.snapshot) return [next];
   const [shorter, longer] = next.entries.length < state.entries.length ? [next, state] : [state, next];
   const length = base.index + entries.length - state.base.index;
@@ -222,7 +226,7 @@ function between(state: Durable, next: Durable, { base, entries }: Recovered["lo
   return [{ ...state, entries: longer.entries.slice(0, length) }];
 }
 
-function isSame({ hardState, snapshot, log }: Recovered, expected: Durable): boolean {
+function isSame({ hardState, snapshot, log }: RecoveredStorage, expected: Durable): boolean {
   const removed = log.base.index - expected.base.index;
   if (removed < 0 || log.base.index > expected.snapshot.index) return false;
   const baseTerm = removed === 0 ? expected.base.term : expected.entries[removed - 1]?.term;
@@ -236,7 +240,7 @@ function isSame({ hardState, snapshot, log }: Recovered, expected: Durable): boo
 }
 
 /** Returns the digest of the state after the last entry. */
-export function wholeDigest({ snapshot, log }: Recovered): string {
+export function wholeDigest({ snapshot, log }: RecoveredStorage): string {
   const machine = snapshot === null ? new KvStateMachine() : restored(snapshot.state);
   for (const { index, payload } of log.entries) {
     if (index <= machine.appliedIndex) continue;

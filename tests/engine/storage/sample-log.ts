@@ -11,12 +11,12 @@ import { MemoryDisk, type MemoryFileSystem } from "../../../src/sim/world/memory
 import { LogRecords, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import type { SnapshotInfo } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 export const MEMBERS = initialConfiguration([0, 1, 2]);
 
-export const IDENTITY: Identity = { clusterId: "cluster-a", serverId: 1, members: MEMBERS };
+export const IDENTITY: ServerIdentity = { clusterId: "cluster-a", serverId: 1, members: MEMBERS };
 
 /** Members with explicit addresses and a learner. */
 export const SPREAD: Configuration = [

@@ -3,7 +3,7 @@ import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
-import { KvStateMachine, type CommandResult } from "../../../src/engine/kv/state-machine.ts";
+import { KvStateMachine, type ApplyResult } from "../../../src/engine/kv/state-machine.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { StoreTuning } from "../../../src/engine/kv/store/tuning.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
@@ -11,12 +11,12 @@ import { serverFiles, valueFileName } from "../../../src/engine/storage/server-f
 import {
   createServerStorage,
   openServerStorage,
-  type Beginning,
+  type InitialServerState,
 } from "../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
 import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./sample-log.ts";
-import { readNamed } from "../../../src/engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../../src/engine/storage/recovery/log-recovery.ts";
 
 export const STATE_DIR = "raft_state";
 export const FILES = serverFiles(STATE_DIR, IDENTITY.serverId);
@@ -46,7 +46,7 @@ export class Member {
   static async create(
     fs: FileSystem,
     tuning = TINY,
-    beginning: Beginning = { hardState: term(1) },
+    beginning: InitialServerState = { hardState: term(1) },
   ): Promise<Member> {
     await createServerStorage(fs, STATE_DIR, IDENTITY, beginning);
     return Member.start(fs, tuning);
@@ -71,7 +71,7 @@ export class Member {
   }
 
   /** `pause` is called between the steps of a long entry. */
-  async write(command: Command, pause: Pause = async () => {}): Promise<CommandResult> {
+  async write(command: Command, pause: Pause = async () => {}): Promise<ApplyResult> {
     const index = this.machine.appliedIndex + 1;
     const payload = { kind: "command", command: encodeCommand(command) } as const;
     await this.storage.persist(group(null, append({ index, term: this.#term, payload })));
@@ -84,7 +84,7 @@ export class Member {
   /** Takes steps of freeing and collecting, and writes the full chunks. */
   async tidy(steps = Infinity): Promise<void> {
     const { store } = this.machine;
-    for (let left = steps; left > 0 && store.reclaimer.tidy(true) !== null; left--);
+    for (let left = steps; left > 0 && store.reclaimer.reclaimStep(true) !== null; left--);
     for (const segments of [store.segments, ...this.#retired]) {
       if (segments.needsStorage) await untilThereIsRoom(() => this.storage.spill(segments));
     }
@@ -187,7 +187,10 @@ export function watchOpenFiles(fs: FileSystem): readonly string[] {
 
 /** Resolves to the snapshot and segment files that exist, and to those that the state file names. */
 export async function snapshotFiles(fs: FileSystem): Promise<Record<"found" | "named", readonly string[]>> {
-  const { snapshot, segments = [] } = decodeStateFile(FILES.stateFile, await readNamed(fs, FILES.stateFile));
+  const { snapshot, segments = [] } = decodeStateFile(
+    FILES.stateFile,
+    await readRequiredFile(fs, FILES.stateFile),
+  );
   const parts = segments.flatMap((number) => [
     valueFileName(number, "keys"),
     valueFileName(number, "values"),

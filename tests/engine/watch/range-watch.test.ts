@@ -3,7 +3,7 @@ import { expect, mock, test } from "bun:test";
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { RangeWatch, type WatchReceiver } from "../../../src/engine/watch/range-watch.ts";
-import { WatchHub, type Watch } from "../../../src/engine/watch/watch-hub.ts";
+import { WatchHub, type HubWatch } from "../../../src/engine/watch/watch-hub.ts";
 import { putMany } from "../kv/command-arbitrary.ts";
 import { applyAll, loaded, sectionsOf } from "../kv/machines.ts";
 import { longTest } from "../../long-test.ts";
@@ -137,7 +137,7 @@ test("W3: a watch works from the compacted revision on, and ends before it", () 
 test("a watch that is removed and added again while it is told of a change is told once", () => {
   const { machine, hub } = new Fixture();
   let calls = 0;
-  const watch: Watch = {
+  const watch: HubWatch = {
     range: keysWithPrefix("a"),
     changed: () => {
       calls += 1;
@@ -184,9 +184,9 @@ test("W1: a watch that falls behind is not ended by the compaction of changes th
   fixture.compact(3);
   fixture.isDrained = false;
   fixture.put("a1");
-  expect(watch.knows(4)).toBe(false);
+  expect(watch.isSyncedTo(4)).toBe(false);
   fixture.drain();
-  expect([fixture.got, watch.knows(4)]).toEqual([["caught up", "a1@4", "caught up"], true]);
+  expect([fixture.got, watch.isSyncedTo(4)]).toEqual([["caught up", "a1@4", "caught up"], true]);
 });
 
 test("W1: a watch ends as compacted when a snapshot replaces changes that it has not got", () => {
@@ -203,7 +203,7 @@ test("a watch without a start begins after the present revision, and knows no re
   const fixture = new Fixture();
   fixture.put("a1");
   const [now, later] = [fixture.watch("a", 0), fixture.watch("b", 4)];
-  expect([now.knows(2), later.knows(2), later.knows(3)]).toEqual([true, false, true]);
+  expect([now.isSyncedTo(2), later.isSyncedTo(2), later.isSyncedTo(3)]).toEqual([true, false, true]);
   fixture.put("a2");
   expect([fixture.got, fixture.hub.revision]).toEqual([["caught up", "caught up", "a2@3"], 3]);
 });
@@ -217,7 +217,7 @@ test("a closed watch gets nothing more, in step or behind, and others of the sam
   fixture.put("a2");
   second.close();
   fixture.drain();
-  expect([fixture.got, first.knows(3)]).toEqual([["caught up", "caught up", "a1@2"], false]);
+  expect([fixture.got, first.isSyncedTo(3)]).toEqual([["caught up", "caught up", "a1@2"], false]);
 });
 
 test("W3: a slow watch ends when its next change is compacted while it waits", () => {

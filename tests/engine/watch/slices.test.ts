@@ -48,7 +48,7 @@ class Fixture {
     const { machine } = this;
     machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
     this.hub.applied();
-    while (machine.store.reclaimer.tidy(true) !== null);
+    while (machine.store.reclaimer.reclaimStep(true) !== null);
   }
 
   put(key: string): void {
@@ -103,9 +103,9 @@ test.each([true, false])(
     fixture.put("b");
     fixture.compact();
     expect([hub.revision, fixture.got]).toEqual([10_001, []]);
-    hub.whenTold(() => expect(hub.revision).toBe(10_003));
+    hub.whenDelivered(() => expect(hub.revision).toBe(10_003));
     expect(fixture.finish()).toBeGreaterThan(4);
-    expect([fixture.got, watch.knows(10_003)]).toEqual([["10000 with 10000"], true]);
+    expect([fixture.got, watch.isSyncedTo(10_003)]).toEqual([["10000 with 10000"], true]);
     expect(machine.store.segments.pins.revision).toBe(Infinity);
     expect.assertions(5);
   },

@@ -11,7 +11,7 @@ import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { decodeStateFile, encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 
 /** How the servers should behave. */
 export interface FakePlan {
@@ -48,8 +48,8 @@ function fail(message: string): never {
 function identityOf(
   stateFile: string,
   serverId: number,
-  created: Omit<Identity, "serverId"> | null,
-): Identity {
+  created: Omit<ServerIdentity, "serverId"> | null,
+): ServerIdentity {
   if (created !== null) {
     if (existsSync(stateFile)) fail(`${stateFile} exists already`);
     const identity = { ...created, serverId };

@@ -7,13 +7,13 @@ import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { findUnrecordedCluster, adoptableSeeds } from "../../../src/frontend/supervisor/lost-record.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import type { LocalServers } from "../../../src/frontend/supervisor/local-servers.ts";
 import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
 import { fakeServer, serverStatus } from "../../cli/fake-server.ts";
 
 /** Returns the cluster that is found by the state files of these servers. */
-async function findAmong(...identities: readonly Identity[]): Promise<Cluster | null> {
+async function findAmong(...identities: readonly ServerIdentity[]): Promise<Cluster | null> {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("/state");
   for (const identity of identities) {

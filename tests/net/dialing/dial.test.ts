@@ -82,11 +82,11 @@ test("N3: a forgotten connection ends within a second, and the others before the
   const { peers, clientOf, call } = named("m1");
   const other = clientOf(1);
   expect([await call(10), await call(10, other)]).toEqual(["m1", "m1"]);
-  peers.network.forget("m1");
+  peers.network.blackholeConnections("m1");
   expect(await call(1000)).toEndWith("the connection was closed");
   await peers.pass(260);
   expect([await call(2), await call(2, other)]).toEqual(["m1", "m1"]);
-  peers.network.forget("m1");
+  peers.network.blackholeConnections("m1");
   await peers.pass(3000);
   expect(await call(2)).toBe("m1");
 });

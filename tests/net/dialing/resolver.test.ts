@@ -26,7 +26,7 @@ test("N1: a name has one lookup in flight, whose result counts for half a second
   lookups[1]?.(["2"]);
   expect(await again).toEqual(["2"]);
   resolver.remember("a", "1");
-  expect(resolver.known("a")).toEqual(["2"]);
+  expect(resolver.cachedAddresses("a")).toEqual(["2"]);
 });
 
 test("N1: the last address serves while lookups hang or fail, except for decisions that need a fresh one", async () => {

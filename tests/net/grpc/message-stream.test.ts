@@ -14,7 +14,7 @@ class TestStream extends MessageStream {
 
 test("everyone who waits for room in a call goes on when there is some", async () => {
   const stream = new TestStream();
-  const sent = [stream.send(Buffer.from("a")), stream.send(Buffer.from("b")), stream.room()];
+  const sent = [stream.send(Buffer.from("a")), stream.send(Buffer.from("b")), stream.waitUntilDrained()];
   stream.call.isDrained = true;
   stream.drained();
   expect(await Promise.all(sent)).toHaveLength(3);

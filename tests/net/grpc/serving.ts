@@ -1,12 +1,12 @@
 /** Servers and clients for tests of src/net/grpc. `closeAll` ends what a test has started. */
-import type { CallEnd, CallOptions } from "../../../src/net/grpc/client/client-call.ts";
+import type { CallEnd, GrpcCallOptions } from "../../../src/net/grpc/client/client-call.ts";
 import { GrpcClient, type GrpcClientOptions } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { Method } from "../../../src/net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../../../src/net/grpc/server/server.ts";
 import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
 import { listenTcp } from "../../../src/net/grpc/tcp-socket.ts";
-import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
@@ -77,10 +77,10 @@ export function call(
   client: GrpcClient,
   path: string,
   request: string | Uint8Array = "",
-  options: Partial<CallOptions> = {},
+  options: Partial<GrpcCallOptions> = {},
 ): Promise<Answer> {
   return new Promise((resolve) => {
-    callUnary(
+    sendUnaryRequest(
       client,
       path,
       frameMessage(Buffer.from(request)),

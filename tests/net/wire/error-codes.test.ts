@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { coversEarlierAttempts, isUncertain } from "../../../src/leader-proxy/attempt-outcome.ts";
-import { DAMAGED, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
+import { CORRUPT_MEMBER_ERROR, GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { codeOfReply, codeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
   DISKS_FULL,
@@ -23,7 +23,7 @@ test("the reason decides, whatever the text is", () => {
 
 test("an error of an earlier release has the same reason as ours", () => {
   const texts = Object.keys(ETCD_ERRORS) as EtcdErrorText[];
-  for (const { status, message, reason } of [...texts.map(etcdError), DAMAGED, NOT_PROPOSED])
+  for (const { status, message, reason } of [...texts.map(etcdError), CORRUPT_MEMBER_ERROR, NOT_PROPOSED])
     expect<string | null>(reasonOf(new GrpcError(status, message))).toBe(reason);
   expect(reasonOf(new GrpcError(STATUS.unavailable, "the connection was lost"))).toBeNull();
 });

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { MessageCursor, nearestInteger } from "../../../src/base/protobuf/message-cursor.ts";
 import * as constants from "../../../src/engine/kv/txn/etcd-fields.ts";
-import { encodeFields, fieldIn, fieldsIn } from "../../../src/net/wire/etcd-codec.ts";
+import { encodeFields, fieldDecoder, messageDecoder } from "../../../src/net/wire/etcd-codec.ts";
 import { etcdSchema } from "../../../src/net/wire/etcd-schema.ts";
-import { decoded } from "../../../src/net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../src/net/requests/request-cursor.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 
 test("the field numbers of the hand-written codecs are those of proto/etcd", () => {
@@ -27,15 +27,15 @@ test("a message is encoded as protobufjs does it", () => {
 
 test("ids of 64 bits, and strings that are not UTF-8, stay as they are", () => {
   const update = { ID: 2n ** 64n - 3n, peerURLs: ["\xff\xfe", "b"] };
-  const decode = fieldsIn("MemberUpdateRequest");
+  const decode = messageDecoder("MemberUpdateRequest");
   const bytes = encodeFields("MemberUpdateRequest", update);
   expect([decode(new MessageCursor(bytes)), decode(new MessageCursor(bytes))]).toEqual([update, update]);
   const revoke = encodeFields("LeaseRevokeRequest", { ID: 1n - 2n ** 63n });
-  expect(fieldIn("LeaseRevokeRequest", "ID")(new MessageCursor(revoke))).toBe(1n - 2n ** 63n);
+  expect(fieldDecoder("LeaseRevokeRequest", "ID")(new MessageCursor(revoke))).toBe(1n - 2n ** 63n);
 });
 
 test("an absent message differs from an empty one, and a malformed one is refused", () => {
-  const decode = fieldsIn("ResignRequest");
+  const decode = messageDecoder("ResignRequest");
   const of = (...bytes: number[]): unknown => decode(new MessageCursor(Buffer.from(bytes))).leader;
   // The last one has the field with the wire type of an integer.
   expect([of(), of(10, 0), of(8, 1)]).toEqual([null, { name: "", key: "", rev: 0n, lease: 0n }, null]);
@@ -47,16 +47,16 @@ test("zero is left out, except in a oneof, and transactions can be nested", () =
   const bytes = encodeFields("TxnRequest", {
     success: [{ request_txn: { compare: [{ mod_revision: 0 }] } }],
   });
-  const { success } = fieldsIn("TxnRequest")(new MessageCursor(bytes));
+  const { success } = messageDecoder("TxnRequest")(new MessageCursor(bytes));
   expect(success[0]?.request_txn?.compare[0]?.mod_revision).toBe(0n);
 });
 
 test("the limit on the work for a request also counts the fields of nested messages", () => {
   const request = encodeMessage([[1, Buffer.alloc(1_000_000, Buffer.of(24, 1))]]);
-  expect(() => decoded(request, fieldsIn("ResignRequest"))).toThrow("request is too large");
+  expect(() => decodeWithinLimits(request, messageDecoder("ResignRequest"))).toThrow("request is too large");
 });
 
 test("the largest revision stays positive as a number", () => {
   const bytes = encodeFields("CompactionRequest", { revision: nearestInteger(2n ** 63n - 1n) });
-  expect(decoded(bytes, fieldIn("CompactionRequest", "revision"))).toBeGreaterThan(0n);
+  expect(decodeWithinLimits(bytes, fieldDecoder("CompactionRequest", "revision"))).toBeGreaterThan(0n);
 });

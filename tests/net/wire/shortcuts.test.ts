@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import type protobuf from "protobufjs";
 import { schema } from "../../../src/net/wire/definition.ts";
 import { MessageCodec, RAFT_OPTIONS } from "../../../src/net/wire/message-codec.ts";
-import { SHORTCUTS } from "../../../src/net/wire/shortcuts.ts";
+import { FAST_CODECS } from "../../../src/net/wire/shortcuts.ts";
 import type { ListWriter } from "../../../src/net/wire/wire.ts";
 
 const BY_SCHEMA = { ...RAFT_OPTIONS, shortcuts: {} };
@@ -34,7 +34,7 @@ function outcomeOf(codec: MessageCodec, bytes: Buffer): object {
   }
 }
 
-describe.each(Object.keys(SHORTCUTS))("%s", (name) => {
+describe.each(Object.keys(FAST_CODECS))("%s", (name) => {
   const type = schema.lookupType(name);
   const quick = MessageCodec.of(type);
   const general = MessageCodec.of(type, BY_SCHEMA);

@@ -6,7 +6,7 @@ import type { AddressInfo } from "node:net";
 import { Endpoint } from "../../../src/client-core/endpoint.ts";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { newClient } from "../../../src/sdk/client.ts";
-import { dialingWith } from "../../../src/sdk/dialing.ts";
+import { dialSettingsFor } from "../../../src/sdk/dialing.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { ScriptedServers } from "../sessions/scripted-servers.ts";
 import { FrameRelay } from "./frame-relay.ts";
@@ -21,7 +21,11 @@ test("a stream that is cancelled as it is made does not stay open at the server"
   await once(server.listen(0, "127.0.0.1"), "listening");
   const relay = new FrameRelay((server.address() as AddressInfo).port);
   stack.defer(() => relay.retire());
-  const endpoint = new Endpoint({ ...dialingWith(null), headersOf: () => ({}) }, await relay.listen(), 1000);
+  const endpoint = new Endpoint(
+    { ...dialSettingsFor(null), headersOf: () => ({}) },
+    await relay.listen(),
+    1000,
+  );
   stack.defer(() => endpoint.abandon());
   await endpoint.connect({ deadline: performance.now() + 60_000 });
   const stream = endpoint.stream(RPCS.watch).on("error", () => {});

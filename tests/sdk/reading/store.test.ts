@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { once } from "node:events";
 import { Readable } from "node:stream";
-import type { Connection } from "../../../src/client-core/connection.ts";
+import type { FailoverConnection } from "../../../src/client-core/connection.ts";
 import { KvError, connect } from "../../../src/sdk/index.ts";
 import { readPage, type PageRequest } from "../../../src/sdk/reading/pages.ts";
 import { waitFor } from "../../harness/waiting.ts";
@@ -190,7 +190,7 @@ test.each([
       limits.push(limit);
       throw new KvError("unavailable", "timed out");
     },
-  } as unknown as Connection;
+  } as unknown as FailoverConnection;
   expect(await codeOf(readPage(connection, { key: Buffer.from("k"), limit: 32, revision: 0 }, {}))).toBe(
     "unavailable",
   );

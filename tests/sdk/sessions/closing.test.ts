@@ -2,7 +2,7 @@ import { expect, mock, test } from "bun:test";
 import { once } from "node:events";
 import { pause } from "../../../src/base/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
-import { Holdings } from "../../../src/sdk/holdings.ts";
+import { ClientResources } from "../../../src/sdk/holdings.ts";
 import type { HeldLock } from "../../../src/sdk/locks.ts";
 import { ScriptedServers } from "./scripted-servers.ts";
 
@@ -173,11 +173,11 @@ test("close ends an update that hangs at its timeout", async () => {
 
 test("a work does not begin if its lock arrives after close has begun", async () => {
   using servers = new ScriptedServers();
-  const holdings = new Holdings(servers.connect());
+  const holdings = new ClientResources(servers.connect());
   const lock = await servers.resultOf(newClient(servers.connect()).lock("l"));
   const work = mock();
   const closing = holdings.close(Infinity);
-  expect(await servers.codeOf(holdings.keepDuring(lock as HeldLock, work))).toBe("closed");
+  expect(await servers.codeOf(holdings.holdLockDuring(lock as HeldLock, work))).toBe("closed");
   expect(work).not.toHaveBeenCalled();
   await servers.resultOf(closing);
 });

@@ -2,15 +2,15 @@ import { expect, test } from "bun:test";
 import { pause } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
-import type { Connection } from "../../../src/client-core/connection.ts";
+import type { FailoverConnection } from "../../../src/client-core/connection.ts";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import type { CallOptions } from "../../../src/sdk/types.ts";
 import { NO_LEASE, type Refusal } from "./model-store.ts";
 import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";
 
-const read = (connection: Connection, options?: CallOptions) =>
+const read = (connection: FailoverConnection, options?: CallOptions) =>
   connection.read(RPCS.range, {}, connection.budgetOf(options));
-const write = (connection: Connection, options?: CallOptions) =>
+const write = (connection: FailoverConnection, options?: CallOptions) =>
   connection.write(RPCS.put, {}, connection.budgetOf(options));
 
 const OVERLOADED = { code: STATUS.resourceExhausted, details: "too many", reason: "overloaded" };

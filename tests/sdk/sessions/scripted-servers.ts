@@ -5,7 +5,7 @@ import { pause, type Clock, type Timer } from "../../../src/base/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
 import type { Channel } from "../../../src/client-core/channel.ts";
-import { Connection, type ConnectionSettings } from "../../../src/client-core/connection.ts";
+import { FailoverConnection, type FailoverSettings } from "../../../src/client-core/connection.ts";
 import type { KvError } from "../../../src/client-core/errors.ts";
 import { RPCS } from "../../../src/client-core/rpcs.ts";
 import { VirtualTime } from "../../virtual-time.ts";
@@ -58,7 +58,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
         spyOn(rpc, codec).mockImplementation((message: unknown) => message as never);
   }
 
-  get settings(): ConnectionSettings {
+  get settings(): FailoverSettings {
     const grpc = {
       Metadata: Map,
       connectivityState: { IDLE: "IDLE", CONNECTING: "CONNECTING", READY: "READY" },
@@ -74,8 +74,8 @@ export class ScriptedServers extends VirtualTime implements Disposable {
     };
   }
 
-  connect(settings: Partial<ConnectionSettings> = {}): Connection {
-    return new Connection({ ...this.settings, ...settings });
+  connect(settings: Partial<FailoverSettings> = {}): FailoverConnection {
+    return new FailoverConnection({ ...this.settings, ...settings });
   }
 
   /** Lets time pass. Resolves to "ok", the code of the error, or "pending". */
@@ -125,7 +125,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
         return server.sentBytes;
       },
       tlsError: null,
-      pin() {},
+      forbidReconnect() {},
       close,
     };
   }

@@ -1,9 +1,9 @@
-/** Stories of whole members with --auto-join, in virtual time. `settle` checks the members, and every acknowledged write. */
+/** Stories of whole members with --auto-join, in virtual time. `awaitDesiredSize` checks the members, and every acknowledged write. */
 import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { describeError } from "../../../src/base/errors.ts";
-import { callOnce } from "../../../src/net/probe.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import { callMemberOnce } from "../../../src/net/probe.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { Installation } from "../../../src/sim/resizing/installation.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
@@ -12,14 +12,14 @@ import { longTest } from "../../long-test.ts";
 import { atSite } from "../recording/simulated-site.ts";
 
 class Story extends Installation {
-  pod(ordinal: number): Machine {
+  pod(ordinal: number): SimMachine {
     return defined(this.site.machines[ordinal], "the site has the machine");
   }
 
   async resize(...sizes: readonly number[]): Promise<void> {
     for (const size of sizes) {
       await this.set.scale(size);
-      if (size > 0) await this.settle();
+      if (size > 0) await this.awaitDesiredSize();
     }
   }
 
@@ -30,7 +30,9 @@ class Story extends Installation {
   }
 
   logs(text: string): Promise<void> {
-    return this.site.require(`a pod logs "${text}"`, () => this.set.log.some((line) => line.includes(text)));
+    return this.site.requireEventually(`a pod logs "${text}"`, () =>
+      this.set.log.some((line) => line.includes(text)),
+    );
   }
 
   keptAt(ordinal: number): readonly string[] {
@@ -48,7 +50,7 @@ function story(name: string, run: (it: Story) => Promise<void>, hasPlatform = tr
 
 story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3", async (it) => {
   await it.resize(1, 2);
-  await it.site.require("the learner serves", () => it.clients.put(it.pod(1)));
+  await it.site.requireEventually("the learner serves", () => it.clients.put(it.pod(1)));
   await it.resize(1, 3, 5, 3, 0, 5, 0, 3);
   // Id 1 is never used again. A request to be added that the leader has to refuse uses up an id, too.
   expect(await it.members()).toMatch(/^0 [2-9] [2-9]$/);
@@ -58,12 +60,12 @@ story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3
 story("M9: from 7 to 3, the pods vote after SIGTERM until they are removed, also the leader", async (it) => {
   await it.resize(3, 7);
   const to = defined((await it.site.statusOf(it.pod(6)))?.id, "it runs");
-  await callOnce(it.site.authenticator.asServer, it.pod(0).address, "TransferLeadership", { to }, 5000);
+  await callMemberOnce(it.site.authenticator.asServer, it.pod(0).address, "TransferLeadership", { to }, 5000);
   const startMs = it.site.clock.nowMs();
   await it.set.scale(3);
   expect(await it.members()).toBe("0 1 2");
   expect(it.site.clock.nowMs() - startMs).toBeLessThan(15_000);
-  await it.settle();
+  await it.awaitDesiredSize();
 });
 
 story("M9: SIGTERM and silence remove no wanted member, and it stops at once", async (it) => {
@@ -102,7 +104,7 @@ story(
     expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
     it.set.platform.onSwap = () => {};
     it.site.cutOff.clear();
-    await it.settle();
+    await it.awaitDesiredSize();
   },
 );
 
@@ -118,10 +120,10 @@ story("M10: one voter serves while it grows, and a learner's volume may be lost,
   await it.site.sleep(15_000);
   expect([await it.members(), await it.clients.put(it.pod(0))]).toEqual(["0 1L", true]);
   it.site.cutOff.clear();
-  await it.settle();
+  await it.awaitDesiredSize();
   it.set.replaceVolume(it.pod(1), second);
   await it.logs("retired");
-  await it.settle();
+  await it.awaitDesiredSize();
 });
 
 story("files of removed members are deleted in the end, and a damaged one joins, too", async (it) => {
@@ -131,7 +133,7 @@ story("files of removed members are deleted in the end, and a damaged one joins,
   await it.set.scale(4);
   await it.logs("damaged");
   it.site.cutOff.clear();
-  await it.settle();
+  await it.awaitDesiredSize();
   await it.site.sleep(15_000);
   expect(it.keptAt(3)).toHaveLength(2);
 });
@@ -154,7 +156,7 @@ story("M8: files that the record does not name stop serving, and stay in place",
   await it.logs("Mount the right volume");
   expect([await it.clients.put(it.pod(0)), it.keptAt(0)]).toEqual([false, []]);
   it.set.platform.record = null;
-  await it.settle();
+  await it.awaitDesiredSize();
 });
 
 story("a member that cannot read its files waits, does not count as lost, and tries again", async (it) => {
@@ -164,7 +166,7 @@ story("a member that cannot read its files waits, does not count as lost, and tr
   await it.logs("EIO");
   expect(await it.site.statusOf(it.pod(0))).toBeNull();
   it.pod(0).drive.errors.clear();
-  await it.settle();
+  await it.awaitDesiredSize();
 });
 
 story("M11: a copy from the time of one voter never leads, and is kept", async (it) => {
@@ -173,10 +175,10 @@ story("M11: a copy from the time of one voter never leads, and is kept", async (
   await it.resize(3, 0);
   it.pod(0).isMasked = true;
   await it.set.scale(3);
-  await it.site.require("the others serve", () => it.clients.put(it.pod(1)));
+  await it.site.requireEventually("the others serve", () => it.clients.put(it.pod(1)));
   it.pod(0).isMasked = false;
   it.set.replaceVolume(it.pod(0), copy);
-  await it.settle();
+  await it.awaitDesiredSize();
   expect(it.keptAt(0)).toEqual([expect.stringContaining("raftkv-replaced-")]);
 });
 
@@ -228,7 +230,7 @@ story("M7: a leader adds only a proven and wanted server that waits at its addre
   const clusterId = it.set.platform.record?.clusterId ?? "";
   const admit = (ordinal: number, caller = asServer): Promise<unknown> => {
     const applicant = { clusterId, name: "new", peerUrl: `http://${it.pod(ordinal).address}` };
-    return callOnce(caller, it.pod(0).address, "Admit", applicant, 5000).catch(describeError);
+    return callMemberOnce(caller, it.pod(0).address, "Admit", applicant, 5000).catch(describeError);
   };
   expect(await admit(1, dialer)).toContain("needs a peer certificate");
   expect(await admit(1)).toContain("cannot reach");
@@ -241,7 +243,7 @@ story(
   async (it) => {
     await it.resize(3, 4);
     it.set.replaceVolume(it.pod(0), new Volume());
-    await it.settle();
+    await it.awaitDesiredSize();
     await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
     await it.logs("To add it again");
     await it.site.sleep(10_000);

@@ -1,8 +1,8 @@
 import { expect, spyOn, test } from "bun:test";
 import { openArchiveSource } from "../../../src/backup/restore-source.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import { CLAIMED_MARK } from "../../../src/engine/storage/server-files.ts";
-import { Callers } from "../../../src/server/lifecycle/facts/callers.ts";
+import { CallingClusters } from "../../../src/server/lifecycle/facts/callers.ts";
 import { EMPTY_ORIGIN, type ManualIntent } from "../../../src/server/lifecycle/model/intent.ts";
 import * as restoring from "../../../src/server/lifecycle/steps/restoring.ts";
 import { countedReading } from "../../backup/archive/counted-reading.ts";
@@ -13,7 +13,7 @@ import { ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 const start = startsWithoutServing();
 const CLAIM = { clusterId: "c", id: 0, members: voters(0, 1, 2) };
 const CALLED = "cluster c is running, and calls this server";
-const YIELDING: Identity = { clusterId: "own", serverId: 0, members: voters(0), yieldsToClaims: true };
+const YIELDING: ServerIdentity = { clusterId: "own", serverId: 0, members: voters(0), yieldsToClaims: true };
 
 const MISDIRECTED = {
   ...CLAIM,
@@ -104,7 +104,7 @@ test("P19: a claimed server waits for the members of the claim, and never bootst
   expect(peers.linesWith("will rejoin")).not.toBeEmpty();
 });
 
-test.each<[string, Partial<Identity>, boolean, number[], boolean, boolean]>([
+test.each<[string, Partial<ServerIdentity>, boolean, number[], boolean, boolean]>([
   ["has bootstrapped alone", {}, true, [0], true, true],
   ["has no --auto-rejoin", {}, false, [0], true, false],
   ["has further members", {}, true, [0, 1], true, false],
@@ -138,7 +138,7 @@ test("P19: a past claim does not stop a cluster that shrinks to one member", asy
 
 test.each([[[]], [[1]], [[0, 2]]])("P19: a claim of member 1 that lists the members %j is refused", (ids) => {
   const { clock, server } = new ScriptedPeers();
-  const callers = new Callers(clock, server.authenticator.dialer.network.resolver);
+  const callers = new CallingClusters(clock, server.authenticator.dialer.network.resolver);
   const claim = (members: readonly number[]): boolean =>
     callers.accept({ clusterId: "c", id: 1, members: voters(...members) }, []);
   expect(() => claim(ids)).toThrow("a claim lists the claimed member and its sender");

@@ -3,12 +3,12 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { orderText, parseOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { snapshotIndexOf } from "../../../src/engine/storage/server-files.ts";
-import { callOnce } from "../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../src/net/probe.ts";
 import { takeBackup } from "../../../src/sim/lifecycle/disasters.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { Installation } from "../../../src/sim/resizing/installation.ts";
-import { advised } from "../../../src/sim/resizing/losses.ts";
+import { awaitLoggedAdvice } from "../../../src/sim/resizing/losses.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import { atSite } from "../recording/simulated-site.ts";
 import { longTest } from "../../long-test.ts";
@@ -30,7 +30,7 @@ function installed(
     async (site) => {
       const it = new Installation(site, { done: 0, unknown: 0, failed: 0 }, hasPlatform);
       await it.set.scale(size);
-      await it.settle();
+      await it.awaitDesiredSize();
       await story(it, await clusterOf(it));
     },
     SETTINGS,
@@ -59,7 +59,7 @@ async function restartWith({ set }: Installation, order: string): Promise<void> 
 /** Restarts the last member with a log that has lost its end, which a force accepts, or with a checkpoint that nothing can read. */
 async function damageLast({ site, set, clients }: Installation, what: "log" | "checkpoint"): Promise<void> {
   const pod = defined(set.pods.at(-1), "there is a member");
-  await callOnce(site.authenticator.asServer, pod.address, "TakeSnapshot", {}, 5000);
+  await callMemberOnce(site.authenticator.asServer, pod.address, "TakeSnapshot", {}, 5000);
   for (let left = 3; left > 0; left--) await clients.put(pod);
   // With its held log files, the member could do without the checkpoint.
   await site.sleep(what === "log" ? 2000 : 15_000);
@@ -92,14 +92,14 @@ longTest("B9: a force waits for silent members, unless it names them as lost", (
     for (const pod of lost) pod.isMasked = true;
     await loseOthers(it);
     set.platform.order = `${id}:force:m2`;
-    expect(await advised(it, /files of (.*?) are lost\./)).toBe("m0, m1");
-    set.platform.order = await advised(it, ORDER);
+    expect(await awaitLoggedAdvice(it, /files of (.*?) are lost\./)).toBe("m0, m1");
+    set.platform.order = await awaitLoggedAdvice(it, ORDER);
     expect(set.platform.order).toEndWith(":force:m2:m0+m1");
-    await site.require("the record is swapped", () => set.platform.record?.clusterId !== id);
+    await site.requireEventually("the record is swapped", () => set.platform.record?.clusterId !== id);
     clients.expectsNewCluster = true;
     for (const pod of lost) pod.isMasked = false;
     await set.scale(3);
-    await it.settle();
+    await it.awaitDesiredSize();
   }),
 );
 
@@ -115,7 +115,7 @@ longTest("B9: wrong orders leave a survivor alone, and say why", () =>
     };
     for (const [order, why] of Object.entries(reasons)) {
       it.set.platform.order = order;
-      expect(await advised(it, new RegExp(`m2: .* ${order} has no effect: (.*)`))).toStartWith(why);
+      expect(await awaitLoggedAdvice(it, new RegExp(`m2: .* ${order} has no effect: (.*)`))).toStartWith(why);
     }
     expect(it.set.platform.record?.clusterId).toBe(id);
   }),
@@ -125,11 +125,14 @@ longTest("B9: the learner of size 2 can be the survivor", () =>
   installed(
     async (it, id) => {
       await loseOthers(it);
-      it.set.platform.order = await advised(it, ORDER);
+      it.set.platform.order = await awaitLoggedAdvice(it, ORDER);
       it.clients.expectsNewCluster = true;
-      await it.site.require("the record is swapped", () => it.set.platform.record?.clusterId !== id);
+      await it.site.requireEventually(
+        "the record is swapped",
+        () => it.set.platform.record?.clusterId !== id,
+      );
       await it.set.scale(3);
-      await it.settle();
+      await it.awaitDesiredSize();
       expect(await clusterOf(it)).not.toBe(id);
     },
     true,
@@ -145,44 +148,47 @@ longTest("B9: a new installation restores only an intact backup, from a member, 
     const backup = defined(await takeBackup(site, first), "the cluster has a leader");
     for (const pod of set.pods) set.replaceVolume(pod, new Volume());
     set.platform.order = "none:restore";
-    expect(await advised(it, /source of none:restore instead, run "(.*?)"/)).toStartWith(
+    expect(await awaitLoggedAdvice(it, /source of none:restore instead, run "(.*?)"/)).toStartWith(
       "kubectl delete configmap m-cluster",
     );
     set.log = [];
     set.platform.record = null;
     set.platform.order = `${id}:restore`;
-    set.platform.order = await advised(it, /recover=(none:restore)/);
-    await advised(it, /(has not arrived)/);
+    set.platform.order = await awaitLoggedAdvice(it, /recover=(none:restore)/);
+    await awaitLoggedAdvice(it, /(has not arrived)/);
     const send = (order: string, data: Buffer, dialer = site.authenticator.asServer): Promise<string> =>
-      callOnce(dialer, first.address, "Restore", { order, data, isComplete: true }, 2000).then(
+      callMemberOnce(dialer, first.address, "Restore", { order, data, isComplete: true }, 2000).then(
         () => "",
         String,
       );
     expect(await send(`${id}:restore`, backup)).toContain("needs no backup");
     expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
-    await advised(it, /(has failed)/);
+    await awaitLoggedAdvice(it, /(has failed)/);
     site.ledger.acknowledged = kept;
     clients.expectsNewCluster = true;
-    await site.require("the backup is accepted", async () => (await send("none:restore", backup)) === "");
-    await advised(it, /(none:restore has been carried out)/);
-    await it.settle();
+    await site.requireEventually(
+      "the backup is accepted",
+      async () => (await send("none:restore", backup)) === "",
+    );
+    await awaitLoggedAdvice(it, /(none:restore has been carried out)/);
+    await it.awaitDesiredSize();
   }),
 );
 
 longTest("B9: without a platform, flags that have met a leader are void, and the advised ones act once", () =>
   installed(async (it, id) => {
     await restartWith(it, `${id}:force:m2`);
-    await advised(it, /m2: .*(is void)/);
+    await awaitLoggedAdvice(it, /m2: .*(is void)/);
     await loseOthers(it);
-    const flags = await advised(it, /m2: .*"--replace-cluster (.*?)"/);
+    const flags = await awaitLoggedAdvice(it, /m2: .*"--replace-cluster (.*?)"/);
     it.clients.expectsNewCluster = true;
     await restartWith(it, flags);
-    await it.settle();
+    await it.awaitDesiredSize();
     const forced = await clusterOf(it);
     expect(forced).not.toBe(id);
     await restartWith(it, it.set.platform.order);
-    await it.settle();
+    await it.awaitDesiredSize();
     expect(await clusterOf(it)).toBe(forced);
   }, false),
 );
@@ -190,7 +196,7 @@ longTest("B9: without a platform, flags that have met a leader are void, and the
 longTest("B9: without a platform, a fresh start spares a majority that restarts together", () =>
   installed(async (it, id) => {
     await restartWith(it, `${id}:empty`);
-    await it.settle();
+    await it.awaitDesiredSize();
     expect(await clusterOf(it)).toBe(id);
   }, false),
 );
@@ -210,7 +216,7 @@ longTest.each(["restore", "empty"])(
       site.ledger.acknowledged = kept;
       clients.expectsNewCluster = true;
       await restartWith(it, `${id}:${kind}`);
-      await it.settle();
+      await it.awaitDesiredSize();
       const revision = (await site.statusOf(site.machines[0]))?.vitals?.revision ?? 0;
       expect(revision > 1e9).toBe(kind === "restore");
       expect(set.pods[2]?.drive.volume.files().map(({ path }) => path)).toContain(
@@ -226,13 +232,13 @@ longTest("B9: members that wait with their files do not take each other for empt
     late.isMasked = true;
     for (const pod of set.pods) pod.kill();
     await restartWith(it, `${id}:empty`);
-    await advised(it, /m0: .*(has no effect)/);
-    await advised(it, /m1: .*(has no effect)/);
+    await awaitLoggedAdvice(it, /m0: .*(has no effect)/);
+    await awaitLoggedAdvice(it, /m1: .*(has no effect)/);
     late.isMasked = false;
     late.start();
     await site.sleep(5000);
     expect(set.log.filter((line) => line.includes("files aside"))).toEqual([]);
-    await it.settle();
+    await it.awaitDesiredSize();
     expect(await clusterOf(it)).toBe(id);
   }, false),
 );
@@ -253,12 +259,12 @@ longTest.each([
       site.ledger.acknowledged = kept;
       // A loop of restarts would fail the story.
       await site.sleep(150_000);
-      expect(await advised(it, ORDER)).toEndWith(advice);
+      expect(await awaitLoggedAdvice(it, ORDER)).toEndWith(advice);
       expect(set.log.join()).not.toContain("--force-new-cluster");
       const order = (set.platform.order = `${id}:${kind}`);
       if (kind === "restore") {
-        await advised(it, /(has not arrived)/);
-        await callOnce(
+        await awaitLoggedAdvice(it, /(has not arrived)/);
+        await callMemberOnce(
           site.authenticator.asServer,
           pod.address,
           "Restore",
@@ -266,7 +272,7 @@ longTest.each([
           2000,
         );
       }
-      await it.settle();
+      await it.awaitDesiredSize();
       expect(pod.drive.volume.root.names().includes(`raftkv-replaced-${id}-1`)).toBe(kind !== "force:m0");
     },
     true,
@@ -280,7 +286,7 @@ test("B9: an intact single member that starts with the order empty keeps its dat
       await it.set.scale(0);
       it.set.platform.order = `${id}:empty`;
       await it.set.scale(1);
-      await it.settle();
+      await it.awaitDesiredSize();
       expect(await clusterOf(it)).toBe(id);
     },
     true,
@@ -293,11 +299,11 @@ longTest.each(["log", "checkpoint"] as const)(
     installed(async (it, id) => {
       const { set } = it;
       await damageLast(it, what);
-      expect(await advised(it, /m2: .*(stay as they are.*)/)).not.toContain("--force-new-cluster");
-      set.platform.order = await advised(it, /recover=(\S+:force:m2)/);
+      expect(await awaitLoggedAdvice(it, /m2: .*(stay as they are.*)/)).not.toContain("--force-new-cluster");
+      set.platform.order = await awaitLoggedAdvice(it, /recover=(\S+:force:m2)/);
       if (what === "checkpoint")
-        set.platform.order = `${await advised(it, /m0: .*recover=(\S+):restore/)}:empty`;
-      await it.settle();
+        set.platform.order = `${await awaitLoggedAdvice(it, /m0: .*recover=(\S+):restore/)}:empty`;
+      await it.awaitDesiredSize();
       expect(await clusterOf(it)).not.toBe(id);
     }),
 );
@@ -317,13 +323,13 @@ longTest(
         await site.sleep(2500);
         site.ledger.acknowledged = [];
         clients.expectsNewCluster = true;
-        await site.require("the founders serve", () => clients.put(site.machines[0]));
+        await site.requireEventually("the founders serve", () => clients.put(site.machines[0]));
         for (const pod of late) pod.start();
         await site.sleep(30_000);
         expect(set.log.filter((line) => line.includes(":force:"))).toEqual([]);
-        await advised(it, /m3: .*(m0, m1, m2 serve another cluster)/);
+        await awaitLoggedAdvice(it, /m3: .*(m0, m1, m2 serve another cluster)/);
         await restartWith(it, `${id}:empty`);
-        await it.settle();
+        await it.awaitDesiredSize();
       },
       false,
       5,
@@ -333,16 +339,16 @@ longTest(
 longTest("B9: a member that the survivor has released from an order releases the other one", () =>
   installed(async (it, id) => {
     const { site, set, clients } = it;
-    const [survivor, first, second] = set.pods as [Machine, Machine, Machine];
+    const [survivor, first, second] = set.pods as [SimMachine, SimMachine, SimMachine];
     for (const pod of set.pods) pod.kill();
     set.platform.order = `${id}:force:m0:m1+m2`;
     first.start();
-    await advised(it, /m1: .*(names this member as lost)/);
+    await awaitLoggedAdvice(it, /m1: .*(names this member as lost)/);
     survivor.start();
-    await site.require("two members serve", () => clients.put(first));
+    await site.requireEventually("two members serve", () => clients.put(first));
     survivor.kill();
     second.start();
-    await site.require("the other two serve", () => clients.put(second));
+    await site.requireEventually("the other two serve", () => clients.put(second));
     expect((await site.statusOf(second))?.clusterId).toBe(id);
   }, false),
 );

@@ -16,7 +16,7 @@ async function shareFlag(site: Site): Promise<void> {
     machine.flags = { ...machine.flags, initialCluster, autoRejoin: true };
     machine.start();
   }
-  for (const machine of site.machines) await site.adopt(machine);
+  for (const machine of site.machines) await site.adoptClusterOf(machine);
   for (const machine of site.machines) {
     machine.kill();
     machine.flags.forceNewCluster = true;

@@ -2,17 +2,17 @@
 import { afterAll, beforeAll, spyOn } from "bun:test";
 import { assert } from "../../../src/base/assert.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
-import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../src/engine/storage/identity.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { STARTING_REASON } from "../../../src/leader-proxy/server-clients.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
-import { callOnce } from "../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../src/net/probe.ts";
 import * as files from "../../../src/server/files.ts";
 import { claimHandler } from "../../../src/server/lifecycle/facts/callers.ts";
-import { readLocal } from "../../../src/server/lifecycle/facts/read-local.ts";
+import { readLocalState } from "../../../src/server/lifecycle/facts/read-local.ts";
 import { startMember } from "../../../src/server/lifecycle/member-loop.ts";
-import type { Condition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
+import type { FilesCondition, OwnFiles } from "../../../src/server/lifecycle/model/facts.ts";
 import {
   type AutomaticIntent,
   type BootstrapStep,
@@ -26,7 +26,7 @@ import { type ServingParts, newProcess } from "../../../src/server/server.ts";
 import { type ScriptedPeers, voters } from "./steps/scripted-peers.ts";
 
 export const CONTACTS: readonly string[] = ["m1:2380", "m2:2380"];
-export const IDENTITY: Identity = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
+export const IDENTITY: ServerIdentity = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
 export const BOOTSTRAP: BootstrapStep = {
   kind: "bootstrap",
   id: 0,
@@ -37,7 +37,7 @@ export const ALONE: BootstrapStep = { ...BOOTSTRAP, members: voters(0) };
 export const AUTOMATIC: AutomaticIntent = {
   kind: "automatic",
   self: { name: "m0", address: "m0:2380", url: "http://m0:2380" },
-  peers: { founders: async () => [], at: () => null, ordinalOf: () => null },
+  peers: { initialMembers: async () => [], at: () => null, ordinalOf: () => null },
   platform: null,
   order: "",
   origin: EMPTY_ORIGIN,
@@ -50,7 +50,7 @@ export const JOINED = { clusterId: "c", members: [] };
 type Start = (
   peers: ScriptedPeers,
   intent: Partial<ManualIntent>,
-) => Promise<Partial<Identity> & { readonly condition: Condition }>;
+) => Promise<Partial<ServerIdentity> & { readonly condition: FilesCondition }>;
 
 class WouldServe extends Error {}
 
@@ -67,7 +67,7 @@ export function startsWithoutServing(): Start {
     const end = await startMember(optionsOf(peers, intent)).catch((error: unknown) => error);
     if (!(end instanceof WouldServe)) throw end;
     const [identity] = await readIdentities(peers.server.fs, "/state");
-    return { ...identity, condition: end.message as Condition };
+    return { ...identity, condition: end.message as FilesCondition };
   };
 }
 
@@ -79,7 +79,7 @@ interface Serving {
 /** Gives the member files, and runs its serving loop. `peers.own` is the status of its node. */
 export async function serve(
   peers: ScriptedPeers,
-  identity: Identity = IDENTITY,
+  identity: ServerIdentity = IDENTITY,
   intent: Partial<ManualIntent> = {},
 ): Promise<Serving> {
   const { fs } = peers.server;
@@ -102,7 +102,10 @@ export async function call(
   request: object,
 ): Promise<unknown> {
   await peers.pass(10);
-  return peers.outcomeOf(callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 1000), 10);
+  return peers.outcomeOf(
+    callMemberOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 1000),
+    10,
+  );
 }
 
 export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualIntent>): ServerOptions {
@@ -116,10 +119,10 @@ export function optionsOf({ server }: ScriptedPeers, intent: Partial<ManualInten
 
 export async function createFiles(
   { server }: ScriptedPeers,
-  identity: Identity = IDENTITY,
+  identity: ServerIdentity = IDENTITY,
 ): Promise<OwnFiles> {
   await createServerStorage(server.fs, "/state", identity);
-  const local = await readLocal(server, RESUME_ONLY);
+  const local = await readLocalState(server, RESUME_ONLY);
   assert(local.kind === "files", "the files were created");
   return local;
 }

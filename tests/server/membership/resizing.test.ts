@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { mayOpen, nextResize, type WantedSize } from "../../../src/server/membership/resizing.ts";
+import { mayServeClients, nextResize, type WantedSize } from "../../../src/server/membership/resizing.ts";
 
 /** One letter for each ordinal: a Voter, a Learner, a learner of an Operator, or a voter Elsewhere. Lower case: not caught up. */
 function changeOf(letters: string, size: WantedSize, leader: number): string {
@@ -55,5 +55,5 @@ test.each<[boolean, number, WantedSize, boolean]>([
   [false, 3, 5, false],
   [false, 3, Infinity, true],
 ])("M10: a new member (voter: %p) with %d voters at size %p serves: %p", (isVoter, voters, size, serves) => {
-  expect(mayOpen(isVoter, voters, size)).toBe(serves);
+  expect(mayServeClients(isVoter, voters, size)).toBe(serves);
 });

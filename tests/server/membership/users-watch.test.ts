@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
-import { nested, request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { nestedField, request } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -13,7 +13,7 @@ import { atSite } from "../recording/simulated-site.ts";
 const NEEDS_LOGIN = "etcdserver: user name is empty";
 
 /** Runs a story with five members, so that `late` and `witness` are no majority. */
-function withKey(story: (site: Site, late: Machine, witness: Machine) => Promise<void>) {
+function withKey(story: (site: Site, late: SimMachine, witness: SimMachine) => Promise<void>) {
   const run = async (site: Site) => {
     const [witness] = site.machines;
     for (const machine of site.machines) {
@@ -21,7 +21,7 @@ function withKey(story: (site: Site, late: Machine, witness: Machine) => Promise
       machine.flags.secret = "/secret";
       machine.start();
     }
-    await site.adopt(witness);
+    await site.adoptClusterOf(witness);
     await site.call(witness, request("KV/Put", [1, "key"], [2, "value"]));
     await site.sleep(2000);
     await story(site, defined(site.machines[4], "the fifth member"), witness);
@@ -33,13 +33,13 @@ function loseMajority(site: Site): void {
   for (const machine of site.machines.slice(1, 4)) machine.kill();
 }
 
-async function start(site: Site, machine: Machine): Promise<void> {
+async function start(site: Site, machine: SimMachine): Promise<void> {
   machine.start();
   while (!site.network.ports.has(machine.address)) await site.sleep(1);
 }
 
 /** Resolves to the number of keys in a serializable read, or to its error. */
-async function read(site: Site, machine: Machine, dialer = site.authenticator.dialer) {
+async function read(site: Site, machine: SimMachine, dialer = site.authenticator.dialer) {
   const answer = await site.call(machine, request("KV/Range", [1, "key"], [7, 1]), dialer);
   return typeof answer === "string" ? answer : answer.messages(2).length;
 }
@@ -98,7 +98,7 @@ longTest("a running member that was cut off learns of AuthEnable without a leade
 
 longTest("a member refuses a user that was deleted while it was down", () =>
   withKey(async (site, late, witness) => {
-    await site.call(witness, request("Auth/UserAdd", [1, "ann"], nested(3, [1, 1])));
+    await site.call(witness, request("Auth/UserAdd", [1, "ann"], nestedField(3, [1, 1])));
     await site.call(witness, request("Auth/UserGrantRole", [1, "ann"], [2, "root"]));
     await site.enableAuthentication();
     expect(await read(site, late, asUser(site, "ann"))).toBe(1);
@@ -111,7 +111,7 @@ longTest("a member refuses a user that was deleted while it was down", () =>
   }),
 );
 
-function withoutProof(machine: Machine): void {
+function withoutProof(machine: SimMachine): void {
   const proofs = { proofFor: () => null, isProven: () => true };
   machine.system = { secretFile: { open: () => proofs, create: () => {}, copy: () => {} } };
 }

@@ -15,7 +15,7 @@ function member(timeOfDay: () => number) {
 
 test("a rival is reported with all its addresses, and not as a claim", () => {
   const { incidents, status } = member(() => 0);
-  incidents.foundRival("b", [{ address: "x:1" }, { address: "y:1" }]);
+  incidents.recordRival("b", [{ address: "x:1" }, { address: "y:1" }]);
   expect(incidentWarnings(status(), NO_FLAGS)).toEqual([
     ["otherCluster", expect.stringMatching(/cluster b shares a former history with it.*x:1,y:1/)],
   ]);
@@ -26,7 +26,7 @@ test.each(["replacedCluster", "restored", "startedFromCopy"] as const)("%s is a 
   const { journal, incidents, status } = member(() => nowMs);
   journal.keep({ kind, text: "" });
   journal.keep({ kind: "stopped", text: "" });
-  incidents.recall(0);
+  incidents.loadFromJournal(0);
   expect(incidentNotes(status(), NO_FLAGS)).toEqual([expect.stringContaining("missing")]);
   expect(incidentWarnings(status(), NO_FLAGS)).toEqual([]);
   nowMs = 86_400_000;

@@ -13,15 +13,15 @@ test.each([
       node: { status: () => ({ id: 0 }), health: {} },
       journal: { record },
       clock: new VirtualClock(),
-      patienceMs: 1000,
+      outageThresholdMs: 1000,
     } as unknown as RecordingParts);
-    recorder.happened(
+    recorder.onNodeEvent(
       formerLeader === 0
         ? { kind: "becameLeader", term: 1 }
         : { kind: "leaderKnown", leaderId: formerLeader, term: 1 },
     );
-    recorder.happened({ kind: "becameFollower", reason: "higherTerm", term: 2 });
-    recorder.happened({ kind: "becameLeader", term: 3 });
+    recorder.onNodeEvent({ kind: "becameFollower", reason: "higherTerm", term: 2 });
+    recorder.onNodeEvent({ kind: "becameLeader", term: 3 });
     expect(record.mock.lastCall).toMatchObject([{ kind: "elected", term: 3, formerLeader, cause }]);
   },
 );

@@ -5,7 +5,7 @@ import { existsSync } from "node:fs";
 import { truncate } from "node:fs/promises";
 import { defined } from "../../../src/base/assert.ts";
 import type { Problem } from "../../../src/health/problems.ts";
-import { isWrittenSize } from "../../../src/engine/storage/log/disk-log.ts";
+import { isPossibleLogFileSize } from "../../../src/engine/storage/log/disk-log.ts";
 import { readLogFile } from "../../../src/engine/storage/log/log-file.ts";
 import { logFileName } from "../../../src/engine/storage/server-files.ts";
 import { Deployment } from "../../harness/deployment.ts";
@@ -49,7 +49,9 @@ async function truncateLog(cluster: Deployment, signal: NodeJS.Signals, isInReco
     serverId: 0,
   });
   const end = defined(offsets.at(-10), "the log has the writes");
-  const inRecord = [5, 6, 7].map((bytes) => end + bytes).find((size) => !isWrittenSize(size, offsets));
+  const inRecord = [5, 6, 7]
+    .map((bytes) => end + bytes)
+    .find((size) => !isPossibleLogFileSize(size, offsets));
   await truncate(path, isInRecord ? defined(inRecord, "most sizes are impossible") : end);
   await $`mv ${data} ${data}.original`;
 }

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { nested, request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { nestedField, request } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { statusEvents } from "../../../src/api/journal/journal-service.ts";
 import { mergeJournals } from "../../../src/api/journal/merge.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { longTest, testSeeds } from "../../long-test.ts";
 import { trueTimeMs } from "../../../src/sim/world/rpc/system.ts";
@@ -21,7 +21,7 @@ async function eventsOf(site: Site, sinceMs: number) {
   return mergeJournals(journals);
 }
 
-async function leaderOf(site: Site): Promise<[number, Machine]> {
+async function leaderOf(site: Site): Promise<[number, SimMachine]> {
   for (const [id, machine] of site.machines.entries())
     if (!site.cutOff.has(machine.host) && (await site.statusOf(machine))?.role === "leader")
       return [id, machine];
@@ -35,7 +35,7 @@ async function begin(site: Site) {
   return nowOf(site);
 }
 
-const addUser = (name: string) => request("Auth/UserAdd", [1, name], nested(3, [1, 1]));
+const addUser = (name: string) => request("Auth/UserAdd", [1, name], nestedField(3, [1, 1]));
 const kindsOf = (events: readonly { kind: string; cause: string }[]) =>
   events.map(({ kind, cause }) => `${kind} ${cause}`.trim());
 

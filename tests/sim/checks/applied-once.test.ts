@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { PutCommand } from "../../../src/engine/kv/commands/command.ts";
-import type { CommandResult } from "../../../src/engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../../src/engine/kv/state-machine.ts";
 import { AppliedOnce } from "../../../src/sim/checks/applied-once.ts";
 
 const LARGE = 1000;
@@ -24,7 +24,7 @@ function write(value: string): PutCommand {
 /** Returns the allowed results of each call. The second value of each pair is the result that a server gave. */
 function expected(
   appliedOnce: AppliedOnce,
-  calls: readonly (readonly [Call, CommandResult["kind"]])[],
+  calls: readonly (readonly [Call, ApplyResult["kind"]])[],
 ): readonly string[] {
   return calls.map(([call, result]) => appliedOnce.allowedResults(put(call), result).join(" "));
 }

@@ -8,7 +8,7 @@ import { ORIGIN } from "../../../src/engine/raft/snapshot-position.ts";
 import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
-import type { Recovered } from "../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
 function newChecks(initial: Configuration): Checks {
   return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });
@@ -64,7 +64,7 @@ function leader(id: number, log: Log, configuration: Configuration): ObservedNod
   };
 }
 
-function recovered(serverId: number, members: Configuration): Recovered {
+function recovered(serverId: number, members: Configuration): RecoveredStorage {
   return {
     identity: { clusterId: "c", serverId, members },
     hardState: INITIAL_HARD_STATE,
@@ -91,7 +91,7 @@ function afterTermSeven(): Checks {
   checks.started(1, recovered(1, initialConfiguration([1])), false);
   const first = leader(0, { currentTerm: 7, entries: [[7, NOOP]], commitIndex: 1 }, ALONE);
   makeDurable(checks, 0, first);
-  checks.stepped(first);
+  checks.afterStep(first);
   return checks;
 }
 
@@ -104,19 +104,19 @@ function ofTerm(checks: Checks, term: number): ObservedNode {
 
 test("Leader Completeness: a leader of a later term must have every committed entry", () => {
   const checks = afterTermSeven();
-  expect(() => checks.stepped(ofTerm(checks, 8))).toThrow("without entry 1 of term 7");
+  expect(() => checks.afterStep(ofTerm(checks, 8))).toThrow("without entry 1 of term 7");
 });
 
 test("E11: a server that was paused may win an earlier term without the entries committed since", () => {
   const checks = afterTermSeven();
-  expect(() => checks.stepped(ofTerm(checks, 6))).not.toThrow();
+  expect(() => checks.afterStep(ofTerm(checks, 6))).not.toThrow();
 });
 
 test("G11: a snapshot may lack only the answers that were reported as lost", () => {
   const { stateMachine } = newChecks(ALONE);
   const routed = { routerId: 5, routerCall: 1, pending: 1 };
   const put = { kind: "put", key: "k", value: "v", request: null, routed } as const;
-  stateMachine.beginning(1, put);
+  stateMachine.onApplyBegin(1, put);
   const without = new KvStateMachine(9);
   without.apply(1, { ...put, routed: null });
   without.retries.sessions.remember(1, routed, null);
@@ -134,23 +134,23 @@ test("State Machine Safety: a snapshot must have the committed position, state a
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
   expect(() => checks.stateMachine.checkState(1, empty)).not.toThrow();
   expect(() => checks.stateMachine.checkState(1, other)).toThrow("is not the state after");
-  expect(() => checks.snapshotContains(1, { index: 1, term: 7 }, ALONE)).not.toThrow();
-  expect(() => checks.snapshotContains(1, { index: 1, term: 6 }, ALONE)).toThrow("of term 6");
-  expect(() => checks.snapshotContains(1, { index: 2, term: 7 }, ALONE)).toThrow("committed there: nothing");
-  expect(() => checks.snapshotContains(1, { index: 1, term: 7 }, THREE)).toThrow("the members in snapshot 1");
+  expect(() => checks.checkSnapshot(1, { index: 1, term: 7 }, ALONE)).not.toThrow();
+  expect(() => checks.checkSnapshot(1, { index: 1, term: 6 }, ALONE)).toThrow("of term 6");
+  expect(() => checks.checkSnapshot(1, { index: 2, term: 7 }, ALONE)).toThrow("committed there: nothing");
+  expect(() => checks.checkSnapshot(1, { index: 1, term: 7 }, THREE)).toThrow("the members in snapshot 1");
 });
 
 test("P9: a server that lost its disk neither votes nor asks for votes until it has caught up", () => {
   const checks = afterTermSeven();
-  checks.replaced(1, { currentTerm: 9, votedFor: 1, abstainsUntil: { index: 1, term: 9 } });
+  checks.onDiskReplaced(1, { currentTerm: 9, votedFor: 1, abstainsUntil: { index: 1, term: 9 } });
   const request = { kind: "requestVote", term: 10, candidateId: 1, lastLogIndex: 0, lastLogTerm: 0 } as const;
-  expect(() => checks.sending(1, { ...request, preVote: true })).toThrow("has not caught up");
+  expect(() => checks.checkRequest(1, { ...request, preVote: true })).toThrow("has not caught up");
   const granted = { kind: "requestVoteReply", term: 10, voteGranted: true } as const;
   const asked = { ...request, candidateId: 0, preVote: false };
-  expect(() => checks.replying(1, asked, granted, 10)).toThrow("has not caught up");
+  expect(() => checks.checkReply(1, asked, granted, 10)).toThrow("has not caught up");
   const hardState = { currentTerm: 10, votedFor: null, abstainsUntil: null };
   const checked = ofTerm(afterTermSeven(), 10);
-  expect(() => checks.persisting(1, { hardState, writes: [] }, checked)).toThrow(
+  expect(() => checks.onPersistBegin(1, { hardState, writes: [] }, checked)).toThrow(
     "abstains until 1(9) and votes again at 0(0)",
   );
 });
@@ -164,11 +164,11 @@ test("E1: a server votes once per term, but a vote for itself ends with its file
       hardState: { currentTerm: 7, votedFor, abstainsUntil: null },
       writes: [],
     });
-    if (votedFor === 2) checks.sending(2, { ...request, candidateId: 2 });
-    else checks.replying(2, { ...request, candidateId: votedFor }, granted, 7);
+    if (votedFor === 2) checks.checkRequest(2, { ...request, candidateId: 2 });
+    else checks.checkReply(2, { ...request, candidateId: votedFor }, granted, 7);
   };
   votes(2);
-  checks.replaced(2, { currentTerm: 6, votedFor: 2, abstainsUntil: null });
+  checks.onDiskReplaced(2, { currentTerm: 6, votedFor: 2, abstainsUntil: null });
   votes(1);
   expect(() => votes(0)).toThrow("server 2 voted for 1 and for 0 in term 7");
 });
@@ -201,10 +201,10 @@ function changing(commitIndex: number, ...changes: readonly Configuration[]): ()
       hardState: { currentTerm: 1, votedFor: 0, abstainsUntil: null },
       writes: [],
     });
-    checks.replying(id, { ...request, preVote: false }, granted, 1);
+    checks.checkReply(id, { ...request, preVote: false }, granted, 1);
   }
-  checks.stepped(before);
-  return () => checks.stepped(leader(0, log(changes), changes.at(-1) ?? THREE));
+  checks.afterStep(before);
+  return () => checks.afterStep(leader(0, log(changes), changes.at(-1) ?? THREE));
 }
 
 const FOURTH = { id: 3, address: "", voter: false };
@@ -227,7 +227,7 @@ test("M5: a change affects one server, which joins as a non-voter and votes only
 test("M3: a server must use the latest configuration in its log", () => {
   const checks = afterTermSeven();
   const log = { currentTerm: 7, entries: [[7, NOOP]] as const, commitIndex: 1 };
-  expect(() => checks.stepped(leader(0, log, THREE))).toThrow("the latest in its log, at 0, is [0]");
+  expect(() => checks.afterStep(leader(0, log, THREE))).toThrow("the latest in its log, at 0, is [0]");
 });
 
 test("L1 to L4: a read must see every write that was acknowledged before it", () => {
@@ -236,9 +236,9 @@ test("L1 to L4: a read must see every write that was acknowledged before it", ()
   checks.stateMachine.skipped(1);
   const result = { kind: "applied", answer: { revision: 2, response: "" } } as const;
   checks.applied(0, 2, command, result);
-  checks.answers.acknowledging(0, command, result, 2);
-  expect(() => checks.answers.answeringRead(1, checks.answers.acknowledgedIndex, 2)).not.toThrow();
-  expect(() => checks.answers.answeringRead(1, checks.answers.acknowledgedIndex, 1)).toThrow(
+  checks.answers.checkWriteAck(0, command, result, 2);
+  expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 2)).not.toThrow();
+  expect(() => checks.answers.checkRead(1, checks.answers.acknowledgedIndex, 1)).toThrow(
     "entry 2 was acknowledged before the read",
   );
 });
@@ -268,12 +268,16 @@ test("L1, L3: a leader confirms a read index when a majority has replied to mess
   const { sent } = checks.reads;
   const onReply = checks.reads.sending(0, 1, request);
   onEarlierReply(reply);
-  expect(() => checks.reads.confirming(status, sent, true)).toThrow("no majority of 0 1 2 has replied");
+  expect(() => checks.reads.checkConfirmation(status, sent, true)).toThrow(
+    "no majority of 0 1 2 has replied",
+  );
   onReply({ ...reply, term: 2 });
-  expect(() => checks.reads.confirming(status, sent, true)).toThrow("no majority of 0 1 2 has replied");
+  expect(() => checks.reads.checkConfirmation(status, sent, true)).toThrow(
+    "no majority of 0 1 2 has replied",
+  );
   onReply(reply);
-  expect(() => checks.reads.confirming(status, sent, true)).not.toThrow();
-  expect(() => checks.reads.confirming(status, sent, false)).toThrow("does not lead");
+  expect(() => checks.reads.checkConfirmation(status, sent, true)).not.toThrow();
+  expect(() => checks.reads.checkConfirmation(status, sent, false)).toThrow("does not lead");
 });
 
 /** Returns a function that starts server 1 after a repair has cut off its committed entry 2. Server 0 has `held` entries. */
@@ -281,13 +285,13 @@ function cutting(members: Configuration, held: number): () => void {
   const checks = newChecks(members);
   const entries = [1, 2].map((index): Entry => ({ index, term: 1, payload: NOOP }));
   for (const entry of entries) checks.committed.add(entry, 1);
-  const withEntries = (id: number, count: number): Recovered => ({
+  const withEntries = (id: number, count: number): RecoveredStorage => ({
     ...recovered(id, members),
     log: { base: ORIGIN, entries: entries.slice(0, count) },
   });
   for (const { id } of members) checks.started(id, withEntries(id, id === 0 ? held : 2), false);
   return () => {
-    checks.repaired(1, withEntries(1, 1));
+    checks.onRepaired(1, withEntries(1, 1));
     checks.started(1, withEntries(1, 1), true);
   };
 }

@@ -9,7 +9,7 @@ import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import { ExpectedDisk } from "../../../src/sim/checks/expected-disk.ts";
-import type { Recovered } from "../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../src/engine/storage/storage.ts";
 
 const HARD_STATE: HardState = { currentTerm: 3, votedFor: 1, abstainsUntil: null };
 
@@ -26,7 +26,7 @@ function recovered(
   hardState: HardState,
   entries: readonly Entry[],
   { snapshot = ORIGIN, base = ORIGIN }: { snapshot?: SnapshotPosition; base?: SnapshotPosition } = {},
-): Recovered {
+): RecoveredStorage {
   const info = { position: snapshot, totalBytes: 1, checksum: "00000000" };
   const state = {
     appliedIndex: snapshot.index,
@@ -66,7 +66,7 @@ function persist(disk: ExpectedDisk, done: Persist): void {
   disk.persisted(done);
 }
 
-function recover(disk: ExpectedDisk, files: Recovered, damaged = false): void {
+function recover(disk: ExpectedDisk, files: RecoveredStorage, damaged = false): void {
   disk.recovered(files, damaged);
 }
 
@@ -82,7 +82,7 @@ test("P1: everything that the store reported as persisted must be recovered", ()
 
 test("E2: a persisted vote must be the same after a restart", () => {
   const entries = [noop(1, 1), noop(2, 3)];
-  const vote = (currentTerm: number, votedFor: number | null): Recovered =>
+  const vote = (currentTerm: number, votedFor: number | null): RecoveredStorage =>
     recovered({ ...HARD_STATE, currentTerm, votedFor }, entries);
   for (const files of [vote(3, 2), vote(3, null), vote(4, 2)]) {
     expect(() => recover(newDisk(), files)).toThrow(/vote/);

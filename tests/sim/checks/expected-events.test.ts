@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
-import { ExpectedEvents, type WatchEvent } from "../../../src/sim/checks/expected-events.ts";
+import { ExpectedEvents, type ReceivedWatchEvent } from "../../../src/sim/checks/expected-events.ts";
 import { StoreModel } from "../../../src/sim/model/store-model.ts";
 
 const LAST_REVISION = 5;
 
 /** Puts a1, b1, then a2 and a3 together, and a1 again. */
-function someChanges(): { readonly expected: ExpectedEvents; readonly all: readonly WatchEvent[] } {
+function someChanges(): { readonly expected: ExpectedEvents; readonly all: readonly ReceivedWatchEvent[] } {
   const model = new StoreModel();
   for (const [i, keys] of [["a1"], ["b1"], ["a2", "a3"], ["a1"]].entries()) {
     const writes = keys.map((key) => ({ key, value: "v" }));
@@ -33,7 +33,7 @@ for (const [name, parts] of Object.entries(PARTS)) {
     const { expected, all } = someChanges();
     expect(() => {
       for (const part of parts)
-        expected.received(
+        expected.checkEvents(
           part.flatMap((at) => all[at] ?? []),
           LAST_REVISION,
         );
@@ -43,14 +43,14 @@ for (const [name, parts] of Object.entries(PARTS)) {
 
 test("a watch that gets every change is complete", () => {
   const { expected, all } = someChanges();
-  expected.received(all.slice(0, 3), LAST_REVISION);
+  expected.checkEvents(all.slice(0, 3), LAST_REVISION);
   expect(expected.isComplete).toBe(false);
-  expected.received(all.slice(3), LAST_REVISION);
+  expected.checkEvents(all.slice(3), LAST_REVISION);
   expect(expected.isComplete).toBe(true);
 });
 
 test("an event without the version that it has replaced is a violation", () => {
   const { expected, all } = someChanges();
   const events = all.map(({ isDeletion, pair }) => ({ isDeletion, pair, former: null }));
-  expect(() => expected.received(events, LAST_REVISION)).toThrow("has replaced nothing instead of a1@2");
+  expect(() => expected.checkEvents(events, LAST_REVISION)).toThrow("has replaced nothing instead of a1@2");
 });

@@ -3,13 +3,17 @@ import { defined } from "../../../src/base/assert.ts";
 import { isLogFile } from "../../../src/engine/storage/server-files.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
 import { giveUpMissingValues } from "../../../src/sim/lifecycle/disk-faults.ts";
-import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import { longTest } from "../../long-test.ts";
 
-function loseOldestValues({ ledger }: Site, { drive: { volume } }: Machine, what: "file" | "content"): void {
+function loseOldestValues(
+  { ledger }: Site,
+  { drive: { volume } }: SimMachine,
+  what: "file" | "content",
+): void {
   const found = defined(
     volume.dataFiles().find(({ name }) => name.endsWith(".values")),
     "values were written",
@@ -20,7 +24,7 @@ function loseOldestValues({ ledger }: Site, { drive: { volume } }: Machine, what
   );
 }
 
-function heldLogFilesOf({ drive: { volume } }: Machine) {
+function heldLogFilesOf({ drive: { volume } }: SimMachine) {
   const named = volume.files().filter(({ name }) => /^server_\d+\.json$/.test(name));
   const state = named.map(({ file }) => Buffer.from(file.read(0, file.size)).toString()).join();
   return volume.files().filter(({ name }) => isLogFile(name) && !state.includes(name));
@@ -43,14 +47,14 @@ async function loseLastCopy(site: Site): Promise<void> {
     for (const { parent, name } of heldLogFilesOf(machine)) parent.remove(name);
     machine.start();
   }
-  await site.require("a write", () => clients.put(others[0] ?? behind));
+  await site.requireEventually("a write", () => clients.put(others[0] ?? behind));
   loseOldestValues(site, behind, "file");
   expect(site.ledger.irreplaceableFiles(behind.drive.volume)).toHaveLength(0);
   for (const machine of others) loseOldestValues(site, machine, "content");
   behind.start();
   expect(await site.until(() => clients.put(behind), 5000)).toBe(false);
   await giveUpMissingValues(site);
-  await site.require("a write", () => clients.put(behind));
+  await site.requireEventually("a write", () => clients.put(behind));
   expect(await clients.readAll(behind)).toBe(true);
 }
 

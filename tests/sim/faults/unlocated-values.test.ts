@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { Random } from "../../../src/base/random.ts";
 import { FaultCounter } from "../../../src/sim/faults/fault-kinds.ts";
-import { Ledger, valueOf } from "../../../src/sim/lifecycle/ledger.ts";
+import { WriteLedger, valueOfWrite } from "../../../src/sim/lifecycle/ledger.ts";
 import { Volume, type VolumeFile } from "../../../src/sim/lifecycle/volume.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import { MemoryDirectory, MemoryFile } from "../../../src/sim/world/memory-disk.ts";
@@ -17,7 +17,7 @@ function addFile(parent: MemoryDirectory, name: string, text: string): VolumeFil
 test("a last copy counts as lost only if it is set aside, and its damaged keys file cannot locate it", () => {
   const timeline = new Timeline();
   const faults = new FaultCounter(timeline);
-  const ledger = new Ledger({
+  const ledger = new WriteLedger({
     timeline,
     faults,
     fail: () => {},
@@ -29,17 +29,17 @@ test("a last copy counts as lost only if it is set aside, and its damaged keys f
   const [before, after] = [new MemoryDirectory(), new MemoryDirectory()];
   ledger.volumes.add(own).add(other);
   own.root.set("server_0", before);
-  addFile(other.root, "segment-1.values", valueOf(4));
-  addFile(before, "segment-1.values", [1, 2, 3, 4].map(valueOf).join(""));
+  addFile(other.root, "segment-1.values", valueOfWrite(4));
+  addFile(before, "segment-1.values", [1, 2, 3, 4].map(valueOfWrite).join(""));
   const keys = addFile(
     before,
     "segment-1.keys",
     [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
   );
   ledger.damage(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
-  expect([...ledger.lost()]).toEqual([]);
+  expect([...ledger.lostWrites()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);
-  expect([...ledger.lost()]).toEqual([2]);
+  expect([...ledger.lostWrites()]).toEqual([2]);
   expect([...ledger.destroyed]).toEqual([]);
 });

@@ -1,13 +1,13 @@
-import { completedAt, type Operation, type Value } from "../../../src/sim/linearizability/history.ts";
+import { completedAt, type HistoryOperation, type Value } from "../../../src/sim/linearizability/history.ts";
 
 type Store = ReadonlyMap<string, Value>;
 
 /** Checks a history by trying every order of its operations on a store. Feasible for about seven operations. */
-export function isLinearizable(operations: readonly Operation[]): boolean {
+export function isLinearizable(operations: readonly HistoryOperation[]): boolean {
   return canFollow(new Map(), operations);
 }
 
-function canFollow(store: Store, left: readonly Operation[]): boolean {
+function canFollow(store: Store, left: readonly HistoryOperation[]): boolean {
   if (!left.some(mustHappen)) return true;
   return left.some((next) => {
     if (left.some((other) => completesBefore(other, next))) return false;
@@ -22,16 +22,16 @@ function canFollow(store: Store, left: readonly Operation[]): boolean {
   });
 }
 
-function mustHappen(operation: Operation): boolean {
+function mustHappen(operation: HistoryOperation): boolean {
   return completedAt(operation) !== null;
 }
 
-function completesBefore(operation: Operation, other: Operation): boolean {
+function completesBefore(operation: HistoryOperation, other: HistoryOperation): boolean {
   return (completedAt(operation) ?? Infinity) < other.invokedAt;
 }
 
 /** Returns the store after the operation; null if the store contradicts the answer of the operation. */
-function effect(store: Store, operation: Operation): Store | null {
+function effect(store: Store, operation: HistoryOperation): Store | null {
   const { key, kind, outcome } = operation;
   const held = store.get(key) ?? null;
   if (outcome.kind === "failed" || outcome.kind === "unanswered") return store;

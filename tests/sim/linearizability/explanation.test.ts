@@ -1,7 +1,7 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
 
 import { defined } from "../../../src/base/assert.ts";
-import { History, describeOperation } from "../../../src/sim/linearizability/history.ts";
+import { OperationHistory, describeOperation } from "../../../src/sim/linearizability/history.ts";
 import { checkLinearizability, type Verdict } from "../../../src/sim/linearizability/linearizability.ts";
 import { PendingAccesses, StepBudget } from "../../../src/sim/linearizability/pending-accesses.ts";
 import { Random } from "../../../src/base/random.ts";
@@ -73,7 +73,7 @@ describe("an explanation", () => {
   });
 
   test("I1: prints values with newlines, and long values, on one short line", () => {
-    const history = new History();
+    const history = new OperationHistory();
     history.put(
       { client: "a", key: "x\n", invokedAt: 0 },
       `\n"${"long".repeat(100)}`,
@@ -143,7 +143,7 @@ describe("the step budget", () => {
   });
 
   test("is enough for hundreds of concurrent unknown puts of a few values", () => {
-    const history = new History();
+    const history = new OperationHistory();
     const put = (i: number) => history.put({ client: `u${i}`, key: "x", invokedAt: 0 }, String(i % 3));
     for (let i = 0; i < 300; i += 1) put(i);
     for (let i = 0; i < 300; i += 1) {
@@ -183,7 +183,7 @@ describe("visited states", () => {
 
 describe("a history", () => {
   test("has unknown and unanswered operations until their result is recorded", () => {
-    const history = new History();
+    const history = new OperationHistory();
     history.put({ client: "a", key: "x", invokedAt: 0 }, "1");
     history.get({ client: "b", key: "x", invokedAt: 1 });
     history.compareAndSwap({ client: "c", key: "x", invokedAt: 2 }, null, "2");
@@ -195,7 +195,7 @@ describe("a history", () => {
   });
 
   test("refuses a second result, and the checker a result before the invocation", () => {
-    const history = new History();
+    const history = new OperationHistory();
     const settle = history.put({ client: "a", key: "x", invokedAt: 5 }, "1");
     settle({ kind: "ok", completedAt: 4 });
     expect(() => settle({ kind: "failed" })).toThrow("two results");

@@ -1,4 +1,8 @@
-import { History, type Operation, type Value } from "../../../src/sim/linearizability/history.ts";
+import {
+  OperationHistory,
+  type HistoryOperation,
+  type Value,
+} from "../../../src/sim/linearizability/history.ts";
 import type { Random } from "../../../src/base/random.ts";
 
 export interface HistoryOptions {
@@ -22,8 +26,8 @@ interface Effect {
 }
 
 /** Returns what clients see of a register, key "x", that answers with delays. This is always linearizable. */
-export function generateHistory(random: Random, options: HistoryOptions): readonly Operation[] {
-  const history = new History();
+export function generateHistory(random: Random, options: HistoryOptions): readonly HistoryOperation[] {
+  const history = new OperationHistory();
   const effects: Effect[] = [];
   const freeAt = Array.from({ length: options.clientCount }, () => random.int(0, options.maxDelay));
   for (let i = 0; i < options.operationCount; i += 1) {
@@ -44,7 +48,7 @@ export function generateHistory(random: Random, options: HistoryOptions): readon
 }
 
 interface Addition {
-  readonly history: History;
+  readonly history: OperationHistory;
   readonly invocation: { readonly client: string; readonly key: string; readonly invokedAt: number };
   readonly at: number;
   /** null: the client never gets an answer. */
@@ -85,12 +89,12 @@ function effectsOf(add: Addition, random: Random, options: HistoryOptions): read
 /** Returns the history with another result for one get; null if no get was answered. */
 export function withWrongRead(
   random: Random,
-  operations: readonly Operation[],
+  operations: readonly HistoryOperation[],
   value: Value,
-): readonly Operation[] | null {
+): readonly HistoryOperation[] | null {
   const reads = operations.filter(({ kind, outcome }) => kind === "get" && outcome.kind === "ok");
   const read = reads[random.int(0, reads.length - 1)];
   if (read?.kind !== "get" || read.outcome.kind !== "ok") return null;
-  const wrong: Operation = { ...read, outcome: { ...read.outcome, value } };
+  const wrong: HistoryOperation = { ...read, outcome: { ...read.outcome, value } };
   return operations.map((operation) => (operation === read ? wrong : operation));
 }

@@ -14,14 +14,18 @@
  * "" is the empty string.
  */
 import { assert, defined } from "../../../src/base/assert.ts";
-import { History, type Operation, type Value } from "../../../src/sim/linearizability/history.ts";
+import {
+  OperationHistory,
+  type HistoryOperation,
+  type Value,
+} from "../../../src/sim/linearizability/history.ts";
 
 const OPERATION = /(\w+): (put|get|swap) (?:(\w+)=)?([^[]*)\[(\d+),(\d+|\?|!)\]/g;
 
-export function parseHistory(text: string): readonly Operation[] {
+export function parseHistory(text: string): readonly HistoryOperation[] {
   const rest = text.replaceAll(OPERATION, "").trim();
   assert(rest === "", `not an operation: ${rest}`);
-  const history = new History();
+  const history = new OperationHistory();
   for (const [, client = "", kind, key = "x", words = "", from, to = ""] of text.matchAll(OPERATION)) {
     const values = words.split(" ").filter((word) => word !== "" && word !== "saw");
     const invocation = { client, key, invokedAt: Number(from) };
@@ -32,21 +36,31 @@ export function parseHistory(text: string): readonly Operation[] {
   return history.operations;
 }
 
-type Invocation = Parameters<History["get"]>[0];
+type Invocation = Parameters<OperationHistory["get"]>[0];
 
-function addPut(history: History, invocation: Invocation, values: readonly string[], to: string): void {
+function addPut(
+  history: OperationHistory,
+  invocation: Invocation,
+  values: readonly string[],
+  to: string,
+): void {
   const settle = history.put(invocation, textOf(values[0]));
   if (to === "!") settle({ kind: "failed" });
   else if (to !== "?") settle({ kind: "ok", completedAt: Number(to) });
 }
 
-function addGet(history: History, invocation: Invocation, values: readonly string[], to: string): void {
+function addGet(
+  history: OperationHistory,
+  invocation: Invocation,
+  values: readonly string[],
+  to: string,
+): void {
   const settle = history.get(invocation);
   if (to !== "?") settle({ kind: "ok", completedAt: Number(to), value: valueOf(values[0]) });
 }
 
 function addSwap(
-  history: History,
+  history: OperationHistory,
   invocation: Invocation,
   [expected, value, seen]: readonly string[],
   to: string,

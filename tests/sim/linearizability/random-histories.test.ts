@@ -1,9 +1,9 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 
 import {
-  History,
+  OperationHistory,
   describeOperation,
-  type Operation,
+  type HistoryOperation,
   type Value,
 } from "../../../src/sim/linearizability/history.ts";
 import { checkLinearizability } from "../../../src/sim/linearizability/linearizability.ts";
@@ -33,7 +33,7 @@ interface Tally {
 }
 
 /** Requires that both checkers agree, and counts the verdicts. */
-function compare(operations: readonly Operation[], tally: Tally): void {
+function compare(operations: readonly HistoryOperation[], tally: Tally): void {
   const { kind } = checkLinearizability(operations);
   const expected = isLinearizable(operations) ? "linearizable" : "violation";
   if (kind !== expected) {
@@ -51,8 +51,8 @@ function anyHistory(
   random: Random,
   keys: readonly [string, ...string[]],
   swaps: boolean,
-): readonly Operation[] {
-  const history = new History();
+): readonly HistoryOperation[] {
+  const history = new OperationHistory();
   const count = random.int(2, 7);
   for (let i = 0; i < count; i += 1) {
     const invokedAt = random.int(0, 10);

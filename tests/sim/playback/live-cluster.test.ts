@@ -3,22 +3,22 @@ import { defined } from "../../../src/base/assert.ts";
 import { Random } from "../../../src/base/random.ts";
 import { LiveCluster } from "../../../src/sim/playback/live-cluster.ts";
 import { Player } from "../../../src/sim/playback/player.ts";
-import { leaderOf, logOf, momentAt, type Moment } from "../../../src/sim/playback/recording.ts";
-import { summaryOf } from "../../../src/sim/playback/summary.ts";
+import { leaderInFrame, logOf, frameAt, type PlaybackFrame } from "../../../src/sim/playback/recording.ts";
+import { describeClusterState } from "../../../src/sim/playback/summary.ts";
 import { longTest } from "../../long-test.ts";
 
-function run(live: LiveCluster, ms = 1000): Moment {
+function run(live: LiveCluster, ms = 1000): PlaybackFrame {
   live.runUntil(live.recording.end + ms);
-  return momentAt(live.recording, live.recording.end);
+  return frameAt(live.recording, live.recording.end);
 }
 
 function elected() {
   const live = new LiveCluster(26);
-  const leader = defined(leaderOf(run(live)), "a leader").id;
+  const leader = defined(leaderInFrame(run(live)), "a leader").id;
   return { live, leader, follower: (leader + 1) % 5 };
 }
 
-function distinctLogs({ recording }: LiveCluster, { servers }: Moment): Set<string> {
+function distinctLogs({ recording }: LiveCluster, { servers }: PlaybackFrame): Set<string> {
   return new Set(
     servers.map((server) =>
       logOf(recording, server)
@@ -33,20 +33,20 @@ test("a write to a leader without a majority is replaced, and rewinding shows it
   live.partition([leader, follower]);
   live.write(null, "x", "lost");
   const split = run(live, 50);
-  expect(summaryOf(split)).toBe(`S${leader} leads term 1, but cannot reach a majority.`);
+  expect(describeClusterState(split)).toBe(`S${leader} leads term 1, but cannot reach a majority.`);
   run(live);
   live.write(null, "x", "kept");
   live.repair();
   expect(distinctLogs(live, run(live))).toEqual(new Set(["no-op no-op x=kept"]));
   expect(live.dataAt(3)).toEqual(["x=kept"]);
-  expect(distinctLogs(live, momentAt(live.recording, split.at))).toEqual(new Set(["no-op", "no-op x=lost"]));
+  expect(distinctLogs(live, frameAt(live.recording, split.at))).toEqual(new Set(["no-op", "no-op x=lost"]));
 });
 
 test("a write is refused by a follower, by a server that is down, and without a leader", () => {
   const { live, leader, follower } = elected();
   expect(live.write(follower, "x", "1")).toBe(`S${follower} is not the leader; S${leader} is.`);
   for (const id of [0, 1, 2]) live.setRunning(id, false);
-  expect(summaryOf(run(live))).toBe("No leader: no server can reach a majority.");
+  expect(describeClusterState(run(live))).toBe("No leader: no server can reach a majority.");
   expect(live.write(0, "x", "1")).toBe("S0 is down.");
   expect(live.write(null, "x", "1")).toStartWith("There is no leader");
 });
@@ -79,13 +79,13 @@ longTest("whatever the user does, the servers agree after a repair, and old hist
   const { servers } = run(live);
   expect(new Set(servers.flatMap(({ commitIndex, lastIndex }) => [commitIndex, lastIndex])).size).toBe(1);
   expect(live.recording.start).toBeGreaterThan(0);
-  expect(momentAt(live.recording, live.recording.start).servers).toHaveLength(5);
+  expect(frameAt(live.recording, live.recording.start).servers).toHaveLength(5);
 });
 
 test("a step runs the cluster to the next message, and a step back returns", () => {
   const live = new LiveCluster(26);
   const player = new Player(live.recording, live);
-  const inFlight = (): string[] => momentAt(live.recording, player.at).messages.map(({ text }) => text);
+  const inFlight = (): string[] => frameAt(live.recording, player.at).messages.map(({ text }) => text);
   player.step();
   player.advance(10);
   const requests = inFlight();
@@ -101,5 +101,5 @@ test("a step ends although all servers are down", () => {
   const live = new LiveCluster(26);
   for (const id of [0, 1, 2, 3, 4]) live.setRunning(id, false);
   live.runStep();
-  expect(summaryOf(run(live, 0))).toBe("No server is running.");
+  expect(describeClusterState(run(live, 0))).toBe("No server is running.");
 });

@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { recordScenario } from "../../../src/sim/playback/record-scenario.ts";
 import { recordSimulation } from "../../../src/sim/playback/record-simulation.ts";
-import { logOf, momentAt, type Recording } from "../../../src/sim/playback/recording.ts";
+import { logOf, frameAt, type Recording } from "../../../src/sim/playback/recording.ts";
 import type { ScenarioCluster } from "../../../src/sim/scenario/scenario-cluster.ts";
 import { readScenario, runLines } from "../../../src/sim/scenario/scenario.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
@@ -13,7 +13,7 @@ import { longTest } from "../../long-test.ts";
 
 /** Returns the id, role and terms of the log of every running server. */
 function recordedAt(recording: Recording, at: number): string {
-  const running = momentAt(recording, at).servers.filter(({ role }) => role !== "down");
+  const running = frameAt(recording, at).servers.filter(({ role }) => role !== "down");
   return running
     .map((server) => [server.id, server.role, logOf(recording, server).map(({ term }) => term)])
     .join(" ");
@@ -34,7 +34,7 @@ longTest("after each line of each scenario, the recording has the cluster's role
         .map(({ id, status, log }) => [id, status.role, log.map(({ term }) => term)])
         .join(" ");
       expect(recordedAt(recording, line.endsAt), name).toBe(actual);
-      expect(momentAt(recording, line.endsAt).messages, name).toHaveLength(cluster.messages.length);
+      expect(frameAt(recording, line.endsAt).messages, name).toHaveLength(cluster.messages.length);
     }
   }
 });

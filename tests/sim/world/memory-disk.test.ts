@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 
 import { replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
-import type { Keep } from "../../../src/sim/world/memory-disk.ts";
+import type { SurvivesCrash } from "../../../src/sim/world/memory-disk.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { refusal } from "../../engine/storage/sample-log.ts";
 
@@ -57,7 +57,7 @@ test("a power loss keeps synced data, and of the rest what the caller chooses", 
 });
 
 /** Returns what a power loss leaves of a file with 100 durable bytes and 1000 unsynced ones. */
-async function grown(keep: Keep): Promise<string | null> {
+async function grown(keep: SurvivesCrash): Promise<string | null> {
   const disk = await diskWith("a".repeat(100));
   await (await disk.mount().openAppend("/file")).append("b".repeat(1000));
   disk.crash(keep);

@@ -1,9 +1,9 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import { rpc, RPCS } from "../../../src/client-core/rpcs.ts";
-import { STATUS_CALL, USER_LIST, type Callee } from "../../../src/standby/rpc/calls.ts";
-import { Link } from "../../../src/standby/rpc/link.ts";
+import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { STATUS_CALL, USER_LIST, type RpcTarget } from "../../../src/standby/rpc/calls.ts";
+import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { dialerWith } from "../../harness/issued-certificates.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";
@@ -75,9 +75,9 @@ export class FollowedEtcd implements AsyncDisposable {
   async enableUsers(): Promise<void> {
     const root = clientOf(this.source);
     for (const name of ["root", "alice"]) await addUser(this.source, name);
-    await root.call(rpc(AUTH, "RoleAdd"), { name: "root" });
-    await root.call(rpc(AUTH, "UserGrantRole"), { user: "root", role: "root" });
-    await root.call(rpc(AUTH, "AuthEnable"), {});
+    await root.call(typedRpc(AUTH, "RoleAdd"), { name: "root" });
+    await root.call(typedRpc(AUTH, "UserGrantRole"), { user: "root", role: "root" });
+    await root.call(typedRpc(AUTH, "AuthEnable"), {});
   }
 
   argumentsOf(verb: string): readonly string[] {
@@ -139,14 +139,14 @@ export function poll(what: string, probe: () => Promise<unknown>): Promise<unkno
 }
 
 /** Connects to member 0. A user's password is its name. */
-export function linkTo(cluster: Deployment, name: string = "root"): Link {
+export function linkTo(cluster: Deployment, name: string = "root"): ClusterLink {
   const dialer = cluster.options.tls ? dialerWith(join(cluster.directory, name)) : PLAIN_DIALER;
   const logins = async () => [{ name, password: name }];
-  return new Link({ name: "source", addresses: [], dialer, logins }, cluster.clientAddress(0));
+  return new ClusterLink({ name: "source", addresses: [], dialer, logins }, cluster.clientAddress(0));
 }
 
 /** Connects for each call, so it outlives restarts. */
-export function clientOf(cluster: Deployment, name?: string): Callee {
+export function clientOf(cluster: Deployment, name?: string): RpcTarget {
   return {
     async call(method, request) {
       using link = linkTo(cluster, name);
@@ -160,5 +160,5 @@ export function put(cluster: Deployment, key: string, lease: number = 0): Promis
 }
 
 export function addUser(cluster: Deployment, name: string): Promise<unknown> {
-  return clientOf(cluster).call(rpc(AUTH, "UserAdd"), { name, password: name });
+  return clientOf(cluster).call(typedRpc(AUTH, "UserAdd"), { name, password: name });
 }

@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
-import { rpc, RPCS } from "../../../src/client-core/rpcs.ts";
-import { ALL_KEYS } from "../../../src/standby/rpc/calls.ts";
-import { UNCHECKED_RIGHTS } from "../../../src/standby/takeover/plan.ts";
-import { RESTART_MS } from "../../../src/standby/takeover/stop-check.ts";
+import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
+import { UNSAFE_FENCE_WARNING } from "../../../src/standby/takeover/plan.ts";
+import { RESTART_WAIT_MS } from "../../../src/standby/takeover/stop-check.ts";
 import { raftkvAtTerminal } from "../../cli/terminal-session.ts";
 import type { Deployment } from "../../harness/deployment.ts";
 import type { EtcdVersion } from "../../harness/programs.ts";
@@ -27,9 +27,9 @@ const { longTest } = needsProgram("go");
 const ending = (code: number, text: string) => ({ code, output: expect.stringContaining(text) });
 const checksNoRights = (version: EtcdVersion) => version < "3.6";
 const promoteAlice = (source: Deployment) =>
-  clientOf(source, "alice").call(rpc(AUTH, "UserGrantRole"), { user: "alice", role: "root" });
+  clientOf(source, "alice").call(typedRpc(AUTH, "UserGrantRole"), { user: "alice", role: "root" });
 const rolesOfAlice = async (cluster: Deployment) =>
-  (await clientOf(cluster).call(rpc(AUTH, "UserGet"), { name: "alice" })).roles;
+  (await clientOf(cluster).call(typedRpc(AUTH, "UserGet"), { name: "alice" })).roles;
 
 longTest.each(versions("3.4"))(
   "Y5: a standby takes over from etcd %s with its keys, leases and users, and nobody has become root",
@@ -43,20 +43,20 @@ longTest.each(versions("3.4"))(
     await put(source, "leased", 7);
     await addUser(source, "bob");
     const takeover = await pair.seal();
-    expect(takeover.output().includes(UNCHECKED_RIGHTS)).toBe(checksNoRights(version));
+    expect(takeover.output().includes(UNSAFE_FENCE_WARNING)).toBe(checksNoRights(version));
     if (checksNoRights(version)) {
       await promoteAlice(source);
       await untilSaid(takeover, "Not copied: users or roles have changed");
     } else {
       await expect(promoteAlice(source)).rejects.toThrow("permission denied");
     }
-    const { kvs } = await clientOf(source).call(RPCS.range, ALL_KEYS);
+    const { kvs } = await clientOf(source).call(RPCS.range, ALL_KEYS_REQUEST);
     await source.kill([0, 1, 2]);
     expect(await pair.confirmStop().ended).toEqual(ending(0, "has taken over"));
     expect(await agent.ended).toMatchObject({ code: 0 });
 
-    expect((await clientOf(standby).call(RPCS.range, ALL_KEYS)).kvs).toEqual(kvs);
-    const lease = await clientOf(standby).call(rpc("etcdserverpb.Lease", "LeaseTimeToLive"), { ID: 7 });
+    expect((await clientOf(standby).call(RPCS.range, ALL_KEYS_REQUEST)).kvs).toEqual(kvs);
+    const lease = await clientOf(standby).call(typedRpc("etcdserverpb.Lease", "LeaseTimeToLive"), { ID: 7 });
     expect(lease.grantedTTL).toBe(3600n);
     expect(await rolesOfAlice(standby)).toEqual([]);
     await clientOf(standby).call(RPCS.authenticate, { name: "bob", password: "bob" });
@@ -119,11 +119,11 @@ longTest.each(versions("3.4"))(
       using _ = pair.balance("all");
       const fenced = await pair.follow("fence", "--yes").ended;
       expect(fenced).toEqual(ending(0, `raftkv follow fence ${source.clientAddress(0)} --abort`));
-      expect(fenced.output.includes(UNCHECKED_RIGHTS)).toBe(checksNoRights(version));
+      expect(fenced.output.includes(UNSAFE_FENCE_WARNING)).toBe(checksNoRights(version));
     }
     pair.urls = source.clientAddress(0);
     const lifted = await pair.follow("fence", "--abort").ended;
-    expect(lifted.output.includes(UNCHECKED_RIGHTS)).toBe(checksNoRights(version));
+    expect(lifted.output.includes(UNSAFE_FENCE_WARNING)).toBe(checksNoRights(version));
     await put(source, "third");
   },
 );
@@ -168,7 +168,7 @@ longTest.each(versions())(
     await pair.start([0, 1, 2]);
     await pair.startAgent();
     using link = linkTo(source);
-    const watch = link.stream(RPCS.watch, { create_request: ALL_KEYS });
+    const watch = link.stream(RPCS.watch, { create_request: ALL_KEYS_REQUEST });
     await watch.next();
     let isServed = true;
     void Array.fromAsync(watch).catch(() => (isServed = false));
@@ -205,7 +205,7 @@ longTest.each(versions("3.7"))(
     const stoppedMs = performance.now();
     await source.kill([0]);
     expect(await takeover.ended).toEqual(ending(0, "has taken over"));
-    expect(performance.now() - stoppedMs).toBeGreaterThan(RESTART_MS);
+    expect(performance.now() - stoppedMs).toBeGreaterThan(RESTART_WAIT_MS);
   },
 );
 

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
-import { rpc, RPCS } from "../../../src/client-core/rpcs.ts";
+import { typedRpc, RPCS } from "../../../src/client-core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { needsProgram } from "../../needs.ts";
 import { AUTH, clientOf, FollowedEtcd, linkTo, poll, put, versions } from "./followed-etcd.ts";
@@ -19,11 +19,11 @@ longTest.each(versions("3.7"))(
     await pair.start();
     await pair.startAgent("--temp-dir", scratch);
     using alice = linkTo(pair.standby, "alice");
-    await root.call(rpc(AUTH, "RoleAdd"), { name: "reader" });
+    await root.call(typedRpc(AUTH, "RoleAdd"), { name: "reader" });
     const perm = { key: Buffer.from("a"), range_end: Buffer.from("z") };
-    await root.call(rpc(AUTH, "RoleGrantPermission"), { name: "reader", perm });
+    await root.call(typedRpc(AUTH, "RoleGrantPermission"), { name: "reader", perm });
     await pair.enableUsers();
-    await root.call(rpc(AUTH, "UserGrantRole"), { user: "alice", role: "reader" });
+    await root.call(typedRpc(AUTH, "UserGrantRole"), { user: "alice", role: "reader" });
     await put(pair.source, "secret");
     await pair.untilKey("secret");
     const request = { key: Buffer.from("secret"), serializable: true };
@@ -32,7 +32,7 @@ longTest.each(versions("3.7"))(
 
     // From here on, the agent gets no snapshot.
     await rm(scratch, { recursive: true });
-    await root.call(rpc(AUTH, "UserDelete"), { name: "alice" });
+    await root.call(typedRpc(AUTH, "UserDelete"), { name: "alice" });
     await poll(
       "the note",
       async () => JSON.parse((await pair.follow("status", "--json").ended).output).awaitsUsers,

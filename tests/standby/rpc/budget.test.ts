@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
-import { codecOf } from "../../../src/net/wire/definition.ts";
+import { raftCodecOf } from "../../../src/net/wire/definition.ts";
 import type { Limit } from "../../../src/net/wire/wire.ts";
-import { Budget } from "../../../src/standby/rpc/budget.ts";
-import { ALL_KEYS } from "../../../src/standby/rpc/calls.ts";
+import { SourceBudget } from "../../../src/standby/rpc/budget.ts";
+import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const HOUR_MS = 3_600_000;
 
-function agentBudget(clock: VirtualClock = new VirtualClock()): Budget {
-  const budget = new Budget(clock, { readBytesPerSecond: 1e6, maxRestMs: HOUR_MS, backlogBytes: 0 });
-  budget.isRationed = true;
+function agentBudget(clock: VirtualClock = new VirtualClock()): SourceBudget {
+  const budget = new SourceBudget(clock, { readBytesPerSecond: 1e6, maxRestMs: HOUR_MS, backlogBytes: 0 });
+  budget.isThrottled = true;
   return budget;
 }
 
@@ -40,7 +40,7 @@ test("downloads that break at once cost no more than those of a small source", (
   const budget = agentBudget();
   for (let count = 0; count < 2; count++) {
     budget.snapshotBegun(1e9);
-    budget.snapshotBroken(1e9, 0);
+    budget.refundUnsentBytes(1e9, 0);
   }
   expect(budget.snapshotWaitMs(1e9, "keys")).toBe(25_000);
 });
@@ -59,17 +59,17 @@ test.each([
   ["log entries", true, 30, 1000],
 ])("%s wait after a burst, except those of a person", (_, isLogged, burst, eachMs) => {
   const budget = agentBudget();
-  const waits = Array.from({ length: burst + 2 }, () => budget.call(isLogged));
+  const waits = Array.from({ length: burst + 2 }, () => budget.chargeCall(isLogged));
   expect(waits.filter((ms) => ms > 0)).toEqual([eachMs, 2 * eachMs]);
-  budget.isRationed = false;
-  expect(budget.call(isLogged)).toBeLessThanOrEqual(0);
+  budget.isThrottled = false;
+  expect(budget.chargeCall(isLogged)).toBeLessThanOrEqual(0);
   expect(budget.save()).toMatchObject({ calls: burst + 3, logEntries: isLogged ? burst + 3 : 0 });
 });
 
 test("a new agent inherits the totals once, and what is left of the debts", () => {
   const [former, next] = [agentBudget(), agentBudget()];
-  former.call(true);
-  next.call(false);
+  former.chargeCall(true);
+  next.chargeCall(false);
   next.resume(former.save(), 400);
   next.resume(next.save(), 0);
   expect(next.save()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
@@ -83,20 +83,20 @@ test("sessions back off until one catches up", () => {
     budget.sessionBegun();
   }
   expect(budget.sessionWaitMs).toBe(30_000);
-  budget.caughtUp();
+  budget.resetSessionBackoff();
   expect(budget.sessionWaitMs).toBe(0);
 });
 
 test("a comparison takes a tenth of the limits that its keys touch", () => {
   const budget = agentBudget();
-  const none: Limit = codecOf("raft.Limit").decode(Buffer.alloc(0));
+  const none: Limit = raftCodecOf("raft.Limit").decode(Buffer.alloc(0));
   budget.limits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
   const rateOf = (key: string, end?: string): number =>
     budget.ratesOf({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
   expect([rateOf("b1"), rateOf("a", "b\0"), rateOf("a", "\0")]).toEqual([100, 100, 100]);
   expect([rateOf("a"), rateOf("a", "b"), rateOf("c", "\0")]).toEqual([1e6, 1e6, 1e6]);
-  budget.compared(ALL_KEYS, 200);
+  budget.chargeRead(ALL_KEYS_REQUEST, 200);
   expect(budget.readWaitMs).toBe(2000);
-  budget.compared(ALL_KEYS, 1e6);
+  budget.chargeRead(ALL_KEYS_REQUEST, 1e6);
   expect(budget.readWaitMs).toBe(2000 + HOUR_MS);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { Claim } from "../../../src/standby/claim.ts";
+import { StandbyClaim } from "../../../src/standby/claim.ts";
 import { reload } from "../../../src/standby/loading.ts";
 import { StandbyClient } from "../../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
@@ -14,7 +14,8 @@ longTest(
       const pair = await following(source);
       await pair.endAgents();
       const rollBack = prepareRollback(pair);
-      for (let count = 0; count < 5; count++) await source.require("a key", () => pair.workload.putKept());
+      for (let count = 0; count < 5; count++)
+        await source.requireEventually("a key", () => pair.workload.putPermanentKey());
       await pair.catchUp();
       const highest = standbyState(pair).revision;
       await pair.endAgents();
@@ -28,7 +29,7 @@ longTest(
       await run(pair, async (parts) =>
         (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
       );
-      await pair.standby.adopt(pair.standby.machines[0]);
+      await pair.standby.adoptClusterOf(pair.standby.machines[0]);
       expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
     }),
 );
@@ -46,13 +47,13 @@ test("a takeover without the source succeeds although the agent renews its claim
       standby.read = async () => {
         standby.read = read;
         const reply = await read();
-        await (await Claim.take(parts, standby, reply.state)).release();
+        await (await StandbyClaim.take(parts, standby, reply.state)).release();
         return reply;
       };
       await plan.run(() => {});
     });
     expect(refusal).toBe("");
-    await pair.standby.adopt(pair.standby.machines[0]);
+    await pair.standby.adoptClusterOf(pair.standby.machines[0]);
     expect(standbyState(pair).clusterInfo.standby?.isOpen).toBeTrue();
   }));
 

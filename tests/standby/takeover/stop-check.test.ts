@@ -1,11 +1,15 @@
 import { expect, test } from "bun:test";
 import type { PortState } from "../../../src/net/dialing/port-probe.ts";
-import type { FollowParts } from "../../../src/standby/parts.ts";
-import { RESTART_MS, StopCheck, type Doubt } from "../../../src/standby/takeover/stop-check.ts";
+import type { FollowDependencies } from "../../../src/standby/parts.ts";
+import {
+  RESTART_WAIT_MS,
+  StopCheck,
+  type NotStoppedReason,
+} from "../../../src/standby/takeover/stop-check.ts";
 
 const MEMBER = { id: "1", name: "a", clientAddresses: ["a:2379"], peerAddresses: ["a:2380"] };
 
-test.each<[PortState, PortState, string[], Doubt[]]>([
+test.each<[PortState, PortState, string[], NotStoppedReason[]]>([
   ["refused", "refused", [], ["recent", null]],
   ["refused", "unknown", [], ["unseen", "unseen"]],
   ["unknown", "refused", [], ["unseen", "unseen"]],
@@ -19,9 +23,9 @@ test.each<[PortState, PortState, string[], Doubt[]]>([
   async (client, peer, vouched, expected) => {
     let nowMs = 0;
     const probePort = async (address: string): Promise<PortState> => (address === "a:2379" ? client : peer);
-    const check = new StopCheck({ clock: { nowMs: () => nowMs }, probePort } as FollowParts, vouched);
-    const first = await check.doubts([MEMBER]);
-    nowMs += RESTART_MS;
-    expect([...first, ...(await check.doubts([MEMBER]))]).toEqual(expected);
+    const check = new StopCheck({ clock: { nowMs: () => nowMs }, probePort } as FollowDependencies, vouched);
+    const first = await check.notStoppedReasons([MEMBER]);
+    nowMs += RESTART_WAIT_MS;
+    expect([...first, ...(await check.notStoppedReasons([MEMBER]))]).toEqual(expected);
   },
 );

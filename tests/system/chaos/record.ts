@@ -1,7 +1,7 @@
 import {
-  History,
+  OperationHistory,
   type GetObservation,
-  type Operation,
+  type HistoryOperation,
   type PutObservation,
   type Value,
 } from "../../../src/sim/linearizability/history.ts";
@@ -17,12 +17,12 @@ export interface OperationCounts {
 
 /** Records what all clients did and saw. Times are milliseconds of this process's monotonic clock. */
 export class ChaosRecord {
-  readonly #history = new History();
+  readonly #history = new OperationHistory();
   /** When puts were acknowledged. */
   readonly acknowledged: number[] = [];
   readonly counts: OperationCounts = { ok: 0, unknown: 0, failed: 0, unanswered: 0 };
 
-  get operations(): readonly Operation[] {
+  get operations(): readonly HistoryOperation[] {
     return this.#history.operations;
   }
 

@@ -1,14 +1,14 @@
 import { expect, test } from "bun:test";
-import type { Operation, Value } from "../../../src/sim/linearizability/history.ts";
+import type { HistoryOperation, Value } from "../../../src/sim/linearizability/history.ts";
 import { isRefusal } from "./etcd-calls.ts";
 import { watchDifferences } from "./etcd-watcher.ts";
 import { findErrors, type ChaosEvidence } from "./verdict.ts";
 
-function put(value: string, invokedAt: number, completedAt: number): Operation {
+function put(value: string, invokedAt: number, completedAt: number): HistoryOperation {
   return { kind: "put", client: "a", key: "k", value, invokedAt, outcome: { kind: "ok", completedAt } };
 }
 
-function get(value: Value, invokedAt: number, completedAt: number): Operation {
+function get(value: Value, invokedAt: number, completedAt: number): HistoryOperation {
   return { kind: "get", client: "b", key: "k", invokedAt, outcome: { kind: "ok", completedAt, value } };
 }
 

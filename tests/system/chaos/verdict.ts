@@ -1,5 +1,9 @@
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
-import { describeValue, type Operation, type Value } from "../../../src/sim/linearizability/history.ts";
+import {
+  describeValue,
+  type HistoryOperation,
+  type Value,
+} from "../../../src/sim/linearizability/history.ts";
 import { checkLinearizability } from "../../../src/sim/linearizability/linearizability.ts";
 
 /** The data of one server after the run. */
@@ -10,7 +14,7 @@ export interface FinalState {
 
 export interface ChaosEvidence {
   /** Of all clients, with a final read of every key. */
-  readonly operations: readonly Operation[];
+  readonly operations: readonly HistoryOperation[];
   readonly finalStates: readonly FinalState[];
   /** Processes that ended without being stopped. */
   readonly crashes: readonly string[];
@@ -28,7 +32,7 @@ export function findErrors(evidence: ChaosEvidence): readonly string[] {
   ];
 }
 
-function linearizabilityErrors(operations: readonly Operation[]): readonly string[] {
+function linearizabilityErrors(operations: readonly HistoryOperation[]): readonly string[] {
   const verdict = checkLinearizability(operations);
   switch (verdict.kind) {
     case "linearizable":

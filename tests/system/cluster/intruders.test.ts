@@ -7,7 +7,11 @@ import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { Metadata } from "../../../src/net/grpc/metadata.ts";
-import { CALLS, KINDS, type Caller } from "../../../src/auth/call-rights.ts";
+import {
+  CALL_KIND_BY_PATH,
+  REQUIRED_PRIVILEGES,
+  type PrivilegeLevel,
+} from "../../../src/auth/call-rights.ts";
 import { FRONTEND, messageOf, TlsClients } from "../../harness/tls-clients.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { Deployment } from "../../harness/deployment.ts";
@@ -52,7 +56,7 @@ function answerTo(...args: Parameters<typeof begin>): Promise<string> {
 }
 
 /** In the order of their rights. */
-const CALLERS: readonly (readonly [caller: Caller, certificate: string, metadata: Metadata])[] = [
+const CALLERS: readonly (readonly [caller: PrivilegeLevel, certificate: string, metadata: Metadata])[] = [
   ["anybody", "server", []],
   ["user", "alice", []],
   ["root", "root", []],
@@ -69,7 +73,7 @@ function requestFor(path: string): Buffer {
   if (/(?:Proclaim|Resign)$/.test(path)) return messageOf(messageOf(key, key));
   if (path === TXN) return messageOf(messageOf(0, 0, key));
   if (path.endsWith("Observe")) return messageOf("alice");
-  return path.startsWith("/raft.") && CALLS.get(path) !== "keys" ? messageOf() : messageOf(key);
+  return path.startsWith("/raft.") && CALL_KIND_BY_PATH.get(path) !== "keys" ? messageOf() : messageOf(key);
 }
 
 const REFUSAL = /user name is empty|permission denied|needs a user|needs the user root|only for servers/;
@@ -77,8 +81,8 @@ const REFUSAL = /user name is empty|permission denied|needs a user|needs the use
 /** Makes every call as every caller, and returns the outcomes that differ from rights.ts. */
 async function wrongAnswers(condition: "authenticated" | "otherwise"): Promise<readonly string[]> {
   const wrong: string[] = [];
-  for (const [path, kind] of CALLS) {
-    const least = CALLERS.findIndex(([caller]) => caller === KINDS[kind][condition]);
+  for (const [path, kind] of CALL_KIND_BY_PATH) {
+    const least = CALLERS.findIndex(([caller]) => caller === REQUIRED_PRIVILEGES[kind][condition]);
     const ownPort = path.startsWith("/raft.KeyValueStore/") ? (await cluster.leader(3)).id : FRONTEND;
     for (const id of path.startsWith("/raft.") ? [ownPort] : [FRONTEND, follower]) {
       for (const [rank, [caller, certificate, metadata]] of CALLERS.entries()) {

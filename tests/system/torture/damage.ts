@@ -10,7 +10,7 @@ import { FREQUENT_SNAPSHOTS, PATIENT } from "../../harness/settings.ts";
 import type { ProcessEnd } from "../../harness/processes.ts";
 import { Reader } from "./reader.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
-import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../../src/engine/storage/log/log-file.ts";
 
 const SERVERS = [0, 1, 2] as const;
 const LOAD = { clients: 4, usesFrontend: false, keys: 64, valueBytes: () => 100, pauseMs: 5 };
@@ -70,7 +70,7 @@ async function damageRandomFile(random: Random, stateDirectory: string, id: numb
   const [first = `${directory}.json`, ...more] = paths.filter((path) => basename(path).startsWith(kind));
   const path = random.pick([first, ...more]);
   const content = await Bun.file(path).bytes();
-  const size = (kind === "log-" ? withoutPadding(content) : content).length;
+  const size = (kind === "log-" ? stripLogPadding(content) : content).length;
   const offset = random.int(0, Math.max(0, size - 1));
   const where = `${basename(path)}, byte ${offset}`;
   switch (random.pick(["truncate", "zero", "flip"] as const)) {

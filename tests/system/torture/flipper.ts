@@ -5,7 +5,7 @@
 import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import type { Random } from "../../../src/base/random.ts";
-import { withoutPadding } from "../../../src/engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../../src/engine/storage/log/log-file.ts";
 
 /** The names in a member's directory. The state file and the users file are beside it. */
 const NAMES = {
@@ -38,7 +38,7 @@ export async function flipBit(
   await using file = await open(random.pick([first, ...others]), "r+").catch(() => null);
   if (file === null) return null;
   const content = await file.readFile();
-  const bytes = kind === "log" ? withoutPadding(content) : content;
+  const bytes = kind === "log" ? stripLogPadding(content) : content;
   if (bytes.length === 0) return null;
   const at = random.int(0, bytes.length - 1);
   if (kind === "values" && (keyNumberAt(bytes, at) ?? id) % members === id) return null;

@@ -3,7 +3,7 @@ import {
   outlineOf,
   outlinesToCompare,
   storedObjectOf,
-  summaryOf,
+  valueSummary,
 } from "../../../src/web/dashboard/kubernetes/stored-object.ts";
 
 /** What a kube-apiserver has stored in etcd, in base64. */
@@ -47,7 +47,7 @@ test("two versions are compared by their fields, unless these do not differ", ()
 
 test("other values are not taken for objects", () => {
   for (const value of ["", "k8s", "{", '{"kind": "cat"}', '{"kind": 1, "apiVersion": "v1"}', '["kind"]']) {
-    expect([storedObjectOf(value), summaryOf(value)]).toEqual([null, value]);
+    expect([storedObjectOf(value), valueSummary(value)]).toEqual([null, value]);
   }
 });
 
@@ -55,11 +55,11 @@ test("a Secret hides its data and their copy in an annotation, also when it is c
   const json =
     '{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db","namespace":"default"},"data":{"password":"hunter2"}}';
   for (const secret of [atob(VALUES.secret), json]) {
-    expect(summaryOf(secret)).toBe("Secret default/db");
+    expect(valueSummary(secret)).toBe("Secret default/db");
     expect(shown(secret)).toContain("data:\n  password: (hidden)");
     expect(shown(secret, true)).toContain("data:\n  password: hunter2");
     for (let end = 0; end <= secret.length; end++) {
-      expect(shown(secret.slice(0, end)) + summaryOf(secret.slice(0, end))).not.toContain("hunt");
+      expect(shown(secret.slice(0, end)) + valueSummary(secret.slice(0, end))).not.toContain("hunt");
     }
   }
 });

@@ -6,7 +6,7 @@ import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
 import { permissionFields } from "../../../engine/kv/auth/permission-message.ts";
 import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
-import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
+import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import { tokenOf, type Authenticator } from "../../../auth/identity.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
@@ -39,17 +39,17 @@ export const MAX_PASSWORD_BYTES = 1024;
 const MAX_BCRYPT_COST = 16;
 
 /** Throws GrpcError if the request is about a user or a role whose name is not valid. */
-function checkName({ name, user, role }: Named): void {
+function checkName({ name, user, role }: NamedRequest): void {
   const subject = name ?? user ?? role ?? "";
   if (subject.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
   if (textOf(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
 /** A request about a user or role. The first of these fields that is present names it. */
-type Named = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
+type NamedRequest = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
 /** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
-function changing<Request extends Named>(
+function serveAuthChange<Request extends NamedRequest>(
   context: AuthContext,
   rpc: Declaration<Request>,
   changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
@@ -64,45 +64,49 @@ function changing<Request extends Named>(
     const response = await access.write(call, content);
     // Wait until the users are on disk. Otherwise a power failure could leave StartRaft open after authentication was
     // enabled.
-    await access.saved(context.usersSaved());
+    await access.waitForSave(context.usersSaved());
     return response;
   });
 }
 
-function changes(context: AuthContext): readonly ServedMethod[] {
+function authChangeMethods(context: AuthContext): readonly ServedMethod[] {
   const { Auth } = RPC;
   return [
-    changing(context, Auth.AuthEnable, async () => {
+    serveAuthChange(context, Auth.AuthEnable, async () => {
       if (!context.machine.auth.isEnabled) await context.checkPeers();
       return { kind: "enable", tokenKey: context.newSecret() };
     }),
-    changing(context, Auth.AuthDisable, () => ({ kind: "disable" })),
-    changing(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {
+    serveAuthChange(context, Auth.AuthDisable, () => ({ kind: "disable" })),
+    serveAuthChange(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {
       if (name === "") throw etcdError("user name is empty");
       const passwordHash = options?.no_password ? null : await hashOf(password, hashedPassword, context);
       return { kind: "addUser", user: name, passwordHash };
     }),
-    changing(context, Auth.UserChangePassword, async ({ name, password, hashedPassword }) => {
+    serveAuthChange(context, Auth.UserChangePassword, async ({ name, password, hashedPassword }) => {
       const passwordHash = await hashOf(password, hashedPassword, context);
       return { kind: "setPassword", user: name, passwordHash };
     }),
-    changing(context, Auth.UserDelete, ({ name }) => ({ kind: "deleteUser", user: name })),
-    changing(context, Auth.UserGrantRole, ({ user, role }) => ({ kind: "grantRole", user, role })),
-    changing(context, Auth.UserRevokeRole, ({ name, role }) => ({ kind: "revokeRole", user: name, role })),
-    changing(context, Auth.RoleAdd, ({ name }) => {
+    serveAuthChange(context, Auth.UserDelete, ({ name }) => ({ kind: "deleteUser", user: name })),
+    serveAuthChange(context, Auth.UserGrantRole, ({ user, role }) => ({ kind: "grantRole", user, role })),
+    serveAuthChange(context, Auth.UserRevokeRole, ({ name, role }) => ({
+      kind: "revokeRole",
+      user: name,
+      role,
+    })),
+    serveAuthChange(context, Auth.RoleAdd, ({ name }) => {
       if (name === "") throw etcdError("role name is empty");
       return { kind: "addRole", role: name };
     }),
-    changing(context, Auth.RoleDelete, ({ role }) => ({ kind: "deleteRole", role })),
-    changing(context, Auth.RoleGrantPermission, ({ name, perm }) => {
+    serveAuthChange(context, Auth.RoleDelete, ({ role }) => ({ kind: "deleteRole", role })),
+    serveAuthChange(context, Auth.RoleGrantPermission, ({ name, perm }) => {
       if (perm === null) throw etcdError("invalid auth management");
-      const [range, access] = [rangeOf(perm.key, perm.range_end), ACCESS[perm.permType]];
+      const [range, access] = [keyRangeFromEtcd(perm.key, perm.range_end), ACCESS[perm.permType]];
       if (access === undefined) throw argumentError("unknown type of permission");
       if (range.start === "" || isEmptyRange(range)) throw etcdError("invalid auth management");
       return { kind: "grantPermission", role: name, range, access };
     }),
-    changing(context, Auth.RoleRevokePermission, ({ role, key, range_end }) => {
-      return { kind: "revokePermission", role, range: rangeOf(key, range_end) };
+    serveAuthChange(context, Auth.RoleRevokePermission, ({ role, key, range_end }) => {
+      return { kind: "revokePermission", role, range: keyRangeFromEtcd(key, range_end) };
     }),
   ];
 }
@@ -114,7 +118,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
    * `fieldsOf` returns the fields of the response after the header, and throws GrpcError. `isOwn` returns whether a user may
    * read this without the role root.
    */
-  const read = <Request extends Named, Type extends keyof Etcd>(
+  const read = <Request extends NamedRequest, Type extends keyof Etcd>(
     rpc: Declaration<Request>,
     type: Type,
     fieldsOf: (request: Request, token: string | null) => Fields<Type>,
@@ -140,17 +144,22 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
     call.memory.releaseClaim();
     const isCorrect = await context.passwords
       .isCorrect(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
-      .catch((error: GrpcError) => Promise.reject(call.isOver ? error : context.rights.refused(call, error)));
+      .catch((error: GrpcError) =>
+        Promise.reject(call.isOver ? error : context.rights.reportRefusal(call, error)),
+      );
     if (!isCorrect) {
       context.audit.loginFailed(context.rights.authorOf(call, auth.users.has(user) ? user : ""));
-      throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));
+      throw context.rights.reportRefusal(
+        call,
+        etcdError("authentication failed, invalid user ID or password"),
+      );
     }
     const token = context.tokens.issue(user, passwordRevision);
     return headers.message(machine.revision, "AuthenticateResponse", { token });
   };
 
   return [
-    ...changes(context),
+    ...authChangeMethods(context),
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
     read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, token) => {
       // The call needs no token. As in etcd, one that is sent must be valid.
@@ -179,7 +188,7 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
       ({ role: name }) => {
         const permissions = machine.auth.roles.get(name);
         if (permissions === undefined) throw etcdError("role name not found");
-        return { perm: (name === ROOT ? [EVERYTHING] : permissions).map(permissionFields) };
+        return { perm: (name === ROOT ? [ROOT_PERMISSION] : permissions).map(permissionFields) };
       },
       (user, { role }) => machine.auth.users.get(user)?.roles.includes(role) === true,
     ),
@@ -209,4 +218,4 @@ async function hashOf(
 }
 
 /** What the role root may do. */
-const EVERYTHING: Permission = { range: { start: "", end: null }, access: "readWrite" };
+const ROOT_PERMISSION: Permission = { range: { start: "", end: null }, access: "readWrite" };

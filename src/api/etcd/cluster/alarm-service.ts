@@ -2,14 +2,14 @@
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
-import { encodeFields, fieldsIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
+import { encodeFields, messageDecoder, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
 import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** Values of AlarmAction. */
 const ACTIVATE = 1;
@@ -30,18 +30,18 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
   const { headers, node, machine, access, rights, members } = context;
   const encoded = (alarms: readonly Alarm[]): Buffer =>
     encodeFields("AlarmResponse", {
-      alarms: alarms.map((alarm) => ({ memberID: shownMember(members, alarm), alarm: alarm.type })),
+      alarms: alarms.map((alarm) => ({ memberID: etcdMemberIdOf(members, alarm), alarm: alarm.type })),
     });
   const respond = (alarms: readonly Alarm[]): Buffer =>
     Buffer.concat([headers.field(machine.revision), encoded(alarms)]);
 
   const list = (request: Buffer): Buffer => {
-    const wanted = alarmOf(decoded(request, fieldsIn("AlarmRequest"))).type;
+    const wanted = alarmOf(decodeWithinLimits(request, messageDecoder("AlarmRequest"))).type;
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
     const { alarms } =
       diskFull || node.health.isDiskShort
-        ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
+        ? machine.clusterInfo.withChange({ kind: "alarm", alarm: ofDisk, isActive: true })
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === NONE || type === wanted));
   };
@@ -53,7 +53,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     const isActive = action === ACTIVATE;
     if (isActive || action === DEACTIVATE) {
       await access.ready(call, () => ["root"]);
-      const alarm = asLogged(members, asked);
+      const alarm = toStoredAlarm(members, asked);
       const wasActive = machine.clusterInfo.alarms.some((each) => isSameAlarm(each, alarm));
       if (alarm.type === NONE || (!isActive && !wasActive)) return respond([]);
       await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
@@ -73,17 +73,17 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
 
 /** Returns an alarm as etcd lists it among the errors of Status. */
 export function alarmText(members: MemberIds, alarm: Alarm): string {
-  const memberId = shownMember(members, alarm);
+  const memberId = etcdMemberIdOf(members, alarm);
   return `${memberId === 0n ? "" : `memberID:${memberId} `}alarm:${TYPES[alarm.type] ?? alarm.type}`;
 }
 
 /** Converts an alarm's etcd member id to the form stored in the log. An unknown id, which etcd allows, is left unchanged. */
-function asLogged(members: MemberIds, alarm: Alarm): Alarm {
+function toStoredAlarm(members: MemberIds, alarm: Alarm): Alarm {
   const id = members.serverIdOf(BigInt(alarm.member));
   return id === null ? alarm : { ...alarm, member: alarmMemberOf(id) };
 }
 
-function shownMember(members: MemberIds, { member }: Alarm): bigint {
+function etcdMemberIdOf(members: MemberIds, { member }: Alarm): bigint {
   const id = members.serverIdOf(BigInt(member));
   return id === null ? BigInt(member) : members.memberIdOf(id);
 }

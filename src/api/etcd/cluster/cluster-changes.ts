@@ -10,12 +10,12 @@ import { commitChange } from "../../configuration-change.ts";
 import { peerAddressOf, UNSTARTED } from "../../members.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { memberFields, type ClusterContext } from "./cluster-service.ts";
-import { encodeFields, fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
+import { encodeFields, fieldDecoder, messageDecoder, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import type { Answerer } from "../../../routing/forward-handler.ts";
+import type { LeaderRequestHandler } from "../../../routing/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
 /** The timeout for probing a peer address. A busy server must have time to reply, but etcdctl waits only 5 s in total. */
@@ -44,9 +44,9 @@ export function clusterChanges(
 
   const change = (name: keyof typeof RPC.Cluster, make: Change): ServedMethod => {
     const { path } = RPC.Cluster[name];
-    const answerer: Answerer = async (request, timeoutMs, author) => {
+    const answerer: LeaderRequestHandler = async (request, timeoutMs, author) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
-      const fields = context.members.inTurn(() => {
+      const fields = context.members.runExclusive(() => {
         if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
         return make({ ...context, deadlineMs, author }, request);
       });
@@ -60,8 +60,8 @@ export function clusterChanges(
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
   };
 
-  const transfer: Answerer = async (request, _, author) => {
-    const target = decoded(request, fieldIn("MoveLeaderRequest", "targetID"));
+  const transfer: LeaderRequestHandler = async (request, _, author) => {
+    const target = decodeWithinLimits(request, fieldDecoder("MoveLeaderRequest", "targetID"));
     const to = serverOf(context, target, "bad leader transferee");
     const outcome = await context.audit.requested({ kind: "transfer" }, author, () =>
       node.transferLeadership(to),
@@ -82,21 +82,21 @@ export function clusterChanges(
 }
 
 const add: Change = async (context, request) => {
-  const { peerURLs: peerUrls, isLearner } = decoded(request, fieldsIn("MemberAddRequest"));
+  const { peerURLs: peerUrls, isLearner } = decodeWithinLimits(request, messageDecoder("MemberAddRequest"));
   const address = addressOf(peerUrls);
   const learners = context.members.list().filter((member) => member.isLearner);
   if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
   const id = context.members.unusedId();
   await requireFreeAddress(context, id, address);
   await recordSchemes(context, peerUrls);
-  await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
+  await recordAttributes(context, id, { ...UNSTARTED, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
   return { member: memberFields(context.members, added)[0], members: memberFields(context.members) };
 };
 
 const update: Change = async (context, request) => {
-  const { ID, peerURLs: peerUrls } = decoded(request, fieldsIn("MemberUpdateRequest"));
+  const { ID, peerURLs: peerUrls } = decodeWithinLimits(request, messageDecoder("MemberUpdateRequest"));
   const id = serverOf(context, ID);
   const address = addressOf(peerUrls);
   const member = context.members.list().find((each) => each.id === id);
@@ -107,19 +107,19 @@ const update: Change = async (context, request) => {
     await commit(context, { kind: "move", id, address });
   }
   // Omit the author after an address change, which has already produced an audit event.
-  await record(context, id, { peerUrls }, member.address === address ? context.author : undefined);
+  await recordAttributes(context, id, { peerUrls }, member.address === address ? context.author : undefined);
   return { members: memberFields(context.members) };
 };
 
 const promote: Change = async (context, request) => {
-  const id = serverOf(context, decoded(request, fieldIn("MemberPromoteRequest", "ID")));
+  const id = serverOf(context, decodeWithinLimits(request, fieldDecoder("MemberPromoteRequest", "ID")));
   if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
   await commit(context, { kind: "promote", id });
   return { members: memberFields(context.members) };
 };
 
 const remove: Change = async (context, request) => {
-  const id = serverOf(context, decoded(request, fieldIn("MemberRemoveRequest", "ID")));
+  const id = serverOf(context, decodeWithinLimits(request, fieldDecoder("MemberRemoveRequest", "ID")));
   await commit(context, { kind: "remove", id });
   return { members: memberFields(context.members) };
 };
@@ -141,7 +141,7 @@ async function commit(context: ChangeContext, change: ConfigurationChange): Prom
   if (outcome.kind !== "done") throw etcdError("request timed out");
 }
 
-async function record(
+async function recordAttributes(
   { node }: ChangeContext,
   id: MemberId,
   attributes: Partial<MemberAttributes>,
@@ -157,7 +157,7 @@ async function recordSchemes(context: ChangeContext, newUrls: readonly string[])
   const members = context.members.withoutRecordedUrls();
   const urls = [...newUrls, ...members.flatMap(({ peerUrls }) => peerUrls)];
   if (new Set(urls.map((url) => url.split(":", 1)[0])).size === 1) return;
-  await Promise.all(members.map(({ id, peerUrls }) => record(context, id, { peerUrls })));
+  await Promise.all(members.map(({ id, peerUrls }) => recordAttributes(context, id, { peerUrls })));
 }
 
 /**

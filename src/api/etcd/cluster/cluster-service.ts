@@ -4,7 +4,7 @@ import { pause, type Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
-import { turnsClientsAway, serverProblems } from "../../../health/problems.ts";
+import { isNotServing, serverProblems } from "../../../health/problems.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
@@ -84,7 +84,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 
   // As in etcd, neither an alarm nor a missing leader counts: a liveness probe would restart the member in vain.
   const isServing = async (): Promise<boolean> =>
-    !turnsClientsAway(serverProblems(serverHealth(node, machine, capacity)));
+    !isNotServing(serverProblems(serverHealth(node, machine, capacity)));
 
   return [
     serveUnary(context, RPC.Cluster.MemberList, memberList),

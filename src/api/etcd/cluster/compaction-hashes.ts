@@ -46,19 +46,19 @@ export class CompactionHashes {
 
   /** Returns undefined unless one of the last compactions was to this revision. */
   at(revision: Revision): Promise<RevisionHash | null> | undefined {
-    return this.#of(this.#machine.store).compactions.get(revision);
+    return this.#hashesOf(this.#machine.store).compactions.get(revision);
   }
 
-  answered(store: StoreReader, revision: Revision, answer: RevisionHash): void {
-    this.#of(store).answers.set(revision, answer);
+  rememberHash(store: StoreReader, revision: Revision, answer: RevisionHash): void {
+    this.#hashesOf(store).answers.set(revision, answer);
   }
 
   /** Called before the store is compacted. Without `mayCompute`, only an earlier answer is kept. */
-  compacting(revision: Revision, mayCompute: boolean): void {
+  beforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
     // Before this version, `raftkv check` may compare these hashes, and needs the same compacted revision from all members.
     if (clusterInfo.version < LINEAGE_VERSION) return;
-    const { answers, compactions } = this.#of(store);
+    const { answers, compactions } = this.#hashesOf(store);
     const answer = answers.get(revision);
     if (answer?.compactedRevision === store.compactedRevision)
       void compactions.set(revision, Promise.resolve(answer));
@@ -93,7 +93,7 @@ export class CompactionHashes {
     }
   }
 
-  #of(store: StoreReader): StoreHashes {
+  #hashesOf(store: StoreReader): StoreHashes {
     return this.#byStore.getOrInsertComputed(store, () => new StoreHashes());
   }
 }

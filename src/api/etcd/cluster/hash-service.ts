@@ -12,7 +12,7 @@ import type { Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
 import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
-import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
+import { legacyKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
 import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../health/member-calls.ts";
@@ -21,7 +21,7 @@ import { RPC } from "../../../net/methods.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 
 /** How many keys are hashed in one step. */
-const STEP = 1024;
+const KEYS_PER_STEP = 1024;
 
 export function hashService(
   context: EtcdContext,
@@ -55,7 +55,7 @@ function hashKv(
     const wanted = nearestInteger(request.revision);
     await access.local(call, NO_PERMISSIONS);
     if (call.header(STATE_HASH_HEADER) !== null) {
-      const state = await hasher.withoutKeys(wanted);
+      const state = await hasher.hashWithoutKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
       return headers.message(machine.revision, "HashKVResponse", {
         hash: Number.parseInt(state.hash.slice(0, 8), 16),
@@ -73,7 +73,7 @@ function hashKv(
         hash: await hashAt(context, revision, call, isOfIndex ? indexHash : keyHash),
         compactedRevision,
       };
-      if (isEtcdHash) kept.answered(store, revision, computed);
+      if (isEtcdHash) kept.rememberHash(store, revision, computed);
       return computed;
     };
     const found = earlier === undefined ? await compute() : ((await earlier) ?? (await compute()));
@@ -99,6 +99,6 @@ function hashAt(
 ): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
-  const agreed = machine.clusterInfo.version >= ETCD_HASH_VERSION ? hashOf : earlierKeyHash;
-  return inSteps(queue, call, agreed(machine, revision, new Pace(STEP, () => queue.clock.nowMs())));
+  const agreed = machine.clusterInfo.version >= ETCD_HASH_VERSION ? hashOf : legacyKeyHash;
+  return inSteps(queue, call, agreed(machine, revision, new Pace(KEYS_PER_STEP, () => queue.clock.nowMs())));
 }

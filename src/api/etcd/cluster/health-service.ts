@@ -7,7 +7,7 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** The only fields of the request and the response. This service is gRPC's own, and not in proto/. */
 const SERVICE_FIELD = 1;
@@ -26,7 +26,7 @@ type IsServing = () => Promise<boolean>;
 
 export function healthService(isServing: IsServing, queue: TurnQueue): readonly ServedMethod[] {
   const check = async (request: Buffer): Promise<Buffer> => {
-    if (!decoded(request, isWholeServer)) throw new GrpcError(STATUS.notFound, "unknown service");
+    if (!decodeWithinLimits(request, isWholeServer)) throw new GrpcError(STATUS.notFound, "unknown service");
     return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
   return [serveUnary({ queue }, RPC.Health.Check, check), healthWatch(isServing, queue)];
@@ -51,10 +51,10 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMetho
     stream.call.send(responseOf(present));
   };
   const watch = async (request: Buffer, stream: ServerStream): Promise<void> => {
-    if (decoded(request, isWholeServer)) tell(stream, await status());
+    if (decodeWithinLimits(request, isWholeServer)) tell(stream, await status());
     else stream.call.send(responseOf(SERVICE_UNKNOWN));
     if (!isPolling) void poll();
-    await stream.over();
+    await stream.whenAborted();
     watchers.delete(stream);
   };
   return serveStream({ queue }, RPC.Health.Watch, watch);

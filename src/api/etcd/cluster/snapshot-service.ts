@@ -6,13 +6,13 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { prefixOf } from "../../../net/grpc/message.ts";
+import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, NOT_LOADED } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
-import { awaitable, DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { repairableOrThrow, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { GiveWay } from "../../../engine/kv/store/store-reader.ts";
 import { SNAPSHOT_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { pause } from "../../../base/clock.ts";
@@ -22,7 +22,7 @@ import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { RETRY_MS } from "../../../routing/write-routing.ts";
-import { explained, untilChanged } from "../damaged-value.ts";
+import { damageToGrpcError, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkLeader } from "../leader-requirement.ts";
 import type { EtcdContext } from "../context.ts";
@@ -30,7 +30,7 @@ import { RPC } from "../../../net/methods.ts";
 import type { ServedMethod } from "../../calls/pipeline.ts";
 
 /** How long a snapshot waits for a leader: enough for an election. */
-const LEADER_MS = 2000;
+const LEADER_WAIT_MS = 2000;
 /** How long a member that has a leader may take to catch up. */
 const CATCH_UP_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
@@ -38,7 +38,7 @@ const IDLE_MS = 5 * 60_000;
 /** While the store is only near a limit, a backup goes on if its client has taken a chunk within this time. */
 const PROGRESS_MS = 2000;
 
-const GAVE_WAY = new GrpcError(
+const SNAPSHOT_ABORTED = new GrpcError(
   STATUS.unavailable,
   "the snapshot was given up: this member needs the space of the compacted revisions that it has. Save another one",
 );
@@ -55,7 +55,7 @@ export interface SnapshotContext extends Pick<
 export function snapshotMethod(context: SnapshotContext): ServedMethod {
   const serve = (stream: ServerStream): Promise<void> =>
     sendBackup(context, stream).catch((error: unknown) => {
-      if (error instanceof DamagedValue) throw explained(error);
+      if (error instanceof DamagedValue) throw damageToGrpcError(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
   return [RPC.Maintenance.Snapshot.path, streaming(serve, context.queue)];
@@ -72,7 +72,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   const { header, state } = await freeze(context, (pressure) => {
     if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;
     state.store.release();
-    call.fail(GAVE_WAY);
+    call.fail(SNAPSHOT_ABORTED);
   });
   try {
     const { revision } = state.store;
@@ -81,12 +81,12 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NEW_PASSWORD_NEEDED, { users });
-    const chunks = patientChunks(() => etcdSnapshot(header, state, () => clock.nowMs()));
+    const chunks = resumableChunks(() => etcdSnapshot(header, state, () => clock.nowMs()));
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
       if (step === null || step.done === true) return;
       if (step.value instanceof DamagedValue) {
-        if (!(await untilChanged(clock, call, step.value))) throw step.value;
+        if (!(await waitForValueRepair(clock, call, step.value))) throw step.value;
         await context.node.maintenance.valueRepair.untilRepaired();
       } else if (step.value !== null) await sendChunk(context, stream, step.value);
       progressMs = clock.nowMs();
@@ -97,7 +97,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
 }
 
 /** Yields the file's chunks. After a damaged value, generates the file again and skips the bytes already sent. */
-function* patientChunks(
+function* resumableChunks(
   begin: () => Iterable<FileChunk | null>,
 ): Generator<FileChunk | DamagedValue | null, void, void> {
   for (let sentBytes = 0; ;) {
@@ -111,7 +111,7 @@ function* patientChunks(
       }
       return;
     } catch (error) {
-      yield awaitable(error);
+      yield repairableOrThrow(error);
     }
   }
 }
@@ -119,7 +119,7 @@ function* patientChunks(
 /** Resolves to true when this member has applied everything that was acknowledged, and to false if no leader can confirm that. */
 async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerStream): Promise<boolean> {
   const startMs = clock.nowMs();
-  const leaderMs = Math.min(LEADER_MS, (stream.call.remainingMs ?? Infinity) / 2);
+  const leaderMs = Math.min(LEADER_WAIT_MS, (stream.call.remainingMs ?? Infinity) / 2);
   for (;;) {
     const { kind } = await node.read();
     if (kind === "ready") return true;
@@ -144,7 +144,7 @@ async function catchUp({ node, rights, clock }: SnapshotContext, stream: ServerS
 /** Pins the state for a snapshot, as soon as no log entry is partly applied. */
 async function freeze(
   context: SnapshotContext,
-  giveWay: GiveWay,
+  onPressure: GiveWay,
 ): Promise<{ readonly header: SnapshotHeader; readonly state: StateParts }> {
   const { node, machine, clusterId, clock } = context;
   for (;;) {
@@ -156,7 +156,7 @@ async function freeze(
     const term = node.termAt(index);
     if (term !== null && !machine.isApplying) {
       const header = { clusterId, position: { index, term }, configuration };
-      return { header, state: machine.freezeWithHistory(giveWay) };
+      return { header, state: machine.freezeWithHistory(onPressure) };
     }
     await pause(clock, 1);
   }
@@ -173,7 +173,7 @@ async function sendChunk(
   fields.integer(bytesTag(SNAPSHOT_RESPONSE.blob));
   fields.field(SNAPSHOT_RESPONSE.version, ETCD_VERSION);
   fields.field(SNAPSHOT_RESPONSE.remaining_bytes, remainingBytes);
-  fields.bytes(prefixOf(fields.byteLength + bytes.length));
+  fields.bytes(lengthPrefixOf(fields.byteLength + bytes.length));
   stream.call.sendPart(fields.toBuffer(0));
   const idle = Promise.withResolvers<never>();
   const timer = clock.setTimer(IDLE_MS, () => {

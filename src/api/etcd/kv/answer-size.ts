@@ -8,13 +8,13 @@ import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
 import { RPC } from "../../../net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/requests/request-limits.ts";
 import type { Declaration } from "../../../net/declaration.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** The memory reserved for a possibly large response. It allows 128 concurrent calls per connection, and 256 in total. */
 const EXPECTED_BYTES = 28 * 1024;
 
 /** A response up to this size reserves no extra memory: the call's base reservation roughly covers it. */
-export const UNCLAIMED_BYTES = 32 * 1024;
+export const SMALL_RESPONSE_BYTES = 32 * 1024;
 
 /** No size limit applies here, because the handler checks the configured one. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
@@ -27,7 +27,7 @@ export function answerSizeOf({ path, largeAnswer }: Declaration): AnswerSize | n
   const field = PREV_KV[path];
   if (field === undefined) return null;
   const hasField = (cursor: MessageCursor): boolean => cursor.find(integerTag(field));
-  return (request) => (decoded(request, hasField, ANY_SIZE) ? EXPECTED_BYTES : 0);
+  return (request) => (decodeWithinLimits(request, hasField, ANY_SIZE) ? EXPECTED_BYTES : 0);
 }
 
 /** The number of the field `prev_kv`. */

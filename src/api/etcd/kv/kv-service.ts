@@ -1,30 +1,30 @@
 /** The service KV of etcd. */
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
-import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
-import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
+import { ZeroCopyPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent, OperationCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { writeResult } from "../../../engine/kv/txn/result-codec.ts";
 import { decodeDelete, decodePut, decodeTransaction } from "../../../engine/kv/txn/transaction-codec.ts";
 import type {
-  Operation,
+  KvOperation,
   OperationResult,
   PutOperation,
   RangeOperation,
-  Transaction,
+  TxnOperation,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS, type Reason } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
-import { inSteps, inTurns, underPin } from "../long-range.ts";
+import { inSteps, inTurns, guardedByPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
-import { type EtcdContext, requireOpen } from "../context.ts";
-import type { Caller } from "../store-access.ts";
+import { type EtcdContext, requireNotStandby } from "../context.ts";
+import type { StoreCaller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
 import { rangeStream } from "./range-stream.ts";
@@ -32,7 +32,7 @@ import { repeatedAt } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
@@ -43,15 +43,15 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
     serveUnary(context, Range, (operation, call) => range(context, operation, call)),
     rangeStream(context),
     serveUnary(context, Put, (put, call, bytes) => {
-      if (hasLowerLimits(context)) decoded(bytes, decodePut);
-      const content = put instanceof ViewedPut ? put : commandOf(put);
+      if (hasLowerLimits(context)) decodeWithinLimits(bytes, decodePut);
+      const content = put instanceof ZeroCopyPut ? put : commandOf(put);
       return content.kind === "operation"
-        ? readAndChange(context, call, content.operation)
-        : change(context, call, content);
+        ? prefetchAndWrite(context, call, content.operation)
+        : applyWrite(context, call, content);
     }),
     serveUnary(context, DeleteRange, (operation, call, bytes) => {
-      if (hasLowerLimits(context)) decoded(bytes, decodeDelete);
-      return change(context, call, { kind: "operation", operation });
+      if (hasLowerLimits(context)) decodeWithinLimits(bytes, decodeDelete);
+      return applyWrite(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => transaction(context, operation, call, bytes)),
     compactMethod(context),
@@ -62,20 +62,20 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
 function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;
   const compactAsLeader = async (request: Buffer): Promise<Buffer> => {
-    const { revision } = decoded(request, fieldsIn("CompactionRequest"));
+    const { revision } = decodeWithinLimits(request, messageDecoder("CompactionRequest"));
     await access.writeAsLeader({ kind: "compact", revision: nearestInteger(revision) });
     return Buffer.alloc(0);
   };
   const askLeader = access.atLeader(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
   return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
     const content = { kind: "compact", revision: nearestInteger(revision) } as const;
-    if (!machine.clusterInfo.isStandby) return change(context, call, content);
+    if (!machine.clusterInfo.isStandby) return applyWrite(context, call, content);
     await askLeader(call, bytes, rights.needsOf(content));
     return headers.field(machine.revision);
   });
 }
 
-function change(
+function applyWrite(
   context: EtcdContext,
   call: ServerCall,
   content: CommandContent,
@@ -98,18 +98,18 @@ function longAnswer(
   const named = (): Revision =>
     content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
   const oldest = versionCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
-  return pinned(
+  return buildPinnedResponse(
     context,
     call,
     oldest,
     responseInSteps(context.headers.field(revision), long, context.machine.store.newPace()),
   ).then(
-    (response) => ("pieces" in response ? { ...response, pieces: piecesAfterWrite(response) } : response),
+    (response) => ("pieces" in response ? { ...response, pieces: chunksAfterWrite(response) } : response),
     failAfterWrite,
   );
 }
 
-function* piecesAfterWrite({ pieces }: LongMessage): Generator<Uint8Array> {
+function* chunksAfterWrite({ pieces }: LongMessage): Generator<Uint8Array> {
   try {
     yield* pieces;
   } catch (error) {
@@ -130,7 +130,7 @@ function failAfterWrite(error: unknown): never {
 }
 
 /** Builds a response, and pins `revision` against compaction until all its values have been read. */
-async function pinned(
+async function buildPinnedResponse(
   { queue, machine, clock }: EtcdContext,
   call: ServerCall,
   revision: Revision,
@@ -141,7 +141,7 @@ async function pinned(
   try {
     const response = await inTurns(queue, call, steps, pin);
     if ("pieces" in response)
-      return { ...underPin(response, pin), isRepeatable, release: () => pin.release() };
+      return { ...guardedByPin(response, pin), isRepeatable, release: () => pin.release() };
     pin.release();
     return response;
   } catch (error) {
@@ -154,7 +154,7 @@ async function pinned(
 function read(
   context: EtcdContext,
   call: ServerCall,
-  operation: RangeOperation | Transaction,
+  operation: RangeOperation | TxnOperation,
   repeated: Revision = 0,
 ): Promise<Buffer | LongMessage> {
   const { store } = context.machine;
@@ -163,7 +163,7 @@ function read(
   const revision = repeated > 0 ? repeated : store.revision;
   const run = { store, revision, pace: store.newPace() };
   function* steps(): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
-    const all: Transaction =
+    const all: TxnOperation =
       operation.kind === "range"
         ? { kind: "transaction", compare: [], success: [operation], failure: [] }
         : operation;
@@ -176,7 +176,7 @@ function read(
     return yield* responseInSteps(context.headers.field(revision), result, run.pace);
   }
   const oldest = Math.max(store.compactedRevision, Math.min(revision, oldestRevisionOf(operation)));
-  return pinned(context, call, oldest, steps(), true);
+  return buildPinnedResponse(context, call, oldest, steps(), true);
 }
 
 /** Returns the log command for a put. A put without options uses a compact form that applies twice as fast. */
@@ -184,19 +184,19 @@ function commandOf(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
   const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
   if (!isPlain) return { kind: "operation", operation };
-  return typeof value === "string" ? { kind: "put", key, value } : new ViewedPut(key, value, null, null);
+  return typeof value === "string" ? { kind: "put", key, value } : new ZeroCopyPut(key, value, null, null);
 }
 
 /** Validates and serves a Txn call. A read-only transaction bypasses the Raft log. */
 function transaction(
   context: EtcdContext,
-  operation: Transaction,
+  operation: TxnOperation,
   call: ServerCall,
   request: Buffer,
 ): Promise<Buffer | LongMessage> {
   checkChanges(operation, context.requestLimits);
   if (hasLowerLimits(context) && !isReadOnly(operation))
-    checkChanges(decoded(request, (cursor) => decodeTransaction(cursor)));
+    checkChanges(decodeWithinLimits(request, (cursor) => decodeTransaction(cursor)));
   return comparesRanges(operation)
     ? admitTransaction(context, call, operation).then(() =>
         serveTransaction(context, call, request, operation),
@@ -208,7 +208,7 @@ function transaction(
 async function admitTransaction(
   context: EtcdContext,
   call: ServerCall,
-  operation: Transaction,
+  operation: TxnOperation,
 ): Promise<void> {
   // A limit error reveals how many keys a range has, from which an unauthorised caller could infer their names.
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
@@ -221,14 +221,14 @@ async function admitTransaction(
 }
 
 /** Proposes an operation, after reading the values without which it could not be applied (ordered-values.ts). */
-function readAndChange(
+function prefetchAndWrite(
   context: EtcdContext,
   call: ServerCall,
   operation: OperationCommand["operation"],
 ): Promise<Buffer | LongMessage> {
   const { machine, access, queue } = context;
   const propose = (): Promise<Buffer | LongMessage> =>
-    change(context, call, { kind: "operation", operation });
+    applyWrite(context, call, { kind: "operation", operation });
   if (!ordersValues(operation) && !keepsDamagedValue(machine, operation)) return propose();
   return access
     .ready(call, () => permissionsOfOperation(operation, machine.store))
@@ -240,17 +240,17 @@ function serveTransaction(
   context: EtcdContext,
   call: ServerCall,
   request: Buffer,
-  operation: Transaction,
+  operation: TxnOperation,
 ): Promise<Buffer | LongMessage> {
   const { machine, access } = context;
   checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
   const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
-  if (!isReadOnly(operation)) return readAndChange(context, call, operation);
+  if (!isReadOnly(operation)) return prefetchAndWrite(context, call, operation);
   const reader = readerOf(context, call, operation);
   const isReady = isSerializable(operation) ? access.local(reader, needs) : access.ready(reader, needs);
   return isReady.then(() => {
-    if (!isSerializable(operation)) requireOpen(context);
+    if (!isSerializable(operation)) requireNotStandby(context);
     return read(context, call, operation, repeatedAt(request));
   });
 }
@@ -259,13 +259,13 @@ function serveTransaction(
  * Returns the caller whose rights count. As in etcd, a transaction that names no key needs no login, so the server reads for itself.
  * A token must still be valid.
  */
-function readerOf({ rights, machine }: EtcdContext, call: ServerCall, operation: Transaction): Caller {
+function readerOf({ rights, machine }: EtcdContext, call: ServerCall, operation: TxnOperation): StoreCaller {
   const isAnonymous = rights.isEnabled && tokenOf(call) === null && rights.userOf(call) === "";
   if (!isAnonymous || permissionsOfOperation(operation, machine.store).next().done !== true) return call;
   return { connection: null, header: () => null, remainingMs: call.remainingMs, record: call.record };
 }
 
-function isReadOnly(operation: Operation): boolean {
+function isReadOnly(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return operation.kind === "range";
   return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
 }
@@ -285,9 +285,9 @@ function answerRange(
   operation: RangeOperation,
 ): ReturnType<Handler> | null {
   const { machine, headers } = context;
-  if (!operation.serializable) requireOpen(context);
+  if (!operation.serializable) requireNotStandby(context);
   // Fast path for a single key, the most common range. Reading and encoding it in steps would add 2 µs.
-  const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
+  const found = operation.revision === 0 ? readSingleKey(machine.store, operation, machine.revision) : null;
   if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);
   try {
     // Reply synchronously. Through a promise, the response would wait for all other reads of the same ReadIndex batch.
@@ -301,6 +301,6 @@ function answerRange(
 }
 
 /** Returns whether a transaction may read stale state. As in etcd, that includes a transaction without operations. */
-function isSerializable({ success, failure }: Transaction): boolean {
+function isSerializable({ success, failure }: TxnOperation): boolean {
   return [...success, ...failure].every((operation) => operation.kind === "range" && operation.serializable);
 }

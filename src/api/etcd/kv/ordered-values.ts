@@ -7,19 +7,19 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Steps } from "../../../engine/kv/steps.ts";
-import { patiently, DamagedValue } from "../../../engine/kv/damaged-values.ts";
+import { retryAfterRepair, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
-import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 
-export function ordersValues(operation: Operation): boolean {
+export function ordersValues(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return operation.kind === "range" && operation.sortBy === "value";
   const { compare, success, failure } = operation;
   return compare.some(isOrdering) || success.some(ordersValues) || failure.some(ordersValues);
 }
 
 /** Returns whether a put with `ignore_value` would keep a damaged value. Reads each such value to find out. */
-export function keepsDamagedValue(machine: StateReader, operation: Operation): boolean {
+export function keepsDamagedValue(machine: StateReader, operation: KvOperation): boolean {
   if (operation.kind === "transaction")
     return [operation.success, operation.failure].some((branch) =>
       branch.some((inner) => keepsDamagedValue(machine, inner)),
@@ -34,7 +34,7 @@ export function keepsDamagedValue(machine: StateReader, operation: Operation): b
 }
 
 /** Reads every value that the operation sorts, compares by order or keeps. Throws DamagedValue if an ordered value is lost. */
-export function* readOrdered(machine: StateReader, operation: Operation): Steps<void> {
+export function* readOrdered(machine: StateReader, operation: KvOperation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* readAll(machine, operation.range, operation.revision);
   if (operation.kind === "put" && operation.value === null) yield* readKept(machine, operation.key);
@@ -45,13 +45,13 @@ export function* readOrdered(machine: StateReader, operation: Operation): Steps<
 
 function* readKept({ store }: StateReader, key: ByteString): Steps<void> {
   try {
-    yield* patiently(() => store.get(key)?.value);
+    yield* retryAfterRepair(() => store.get(key)?.value);
   } catch (error) {
     if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
   }
 }
 
-function isOrdering({ field, relation }: Comparison): boolean {
+function isOrdering({ field, relation }: TxnComparison): boolean {
   return field === "value" && (relation === "greater" || relation === "less");
 }
 
@@ -62,7 +62,7 @@ function* readAll({ store }: StateReader, range: KeyRange, wanted: Revision): St
   const unpin = store.pin(revision);
   try {
     for (const version of store.versionsAt(range, revision)) {
-      const value = yield* patiently(() => version?.value ?? "");
+      const value = yield* retryAfterRepair(() => version?.value ?? "");
       if (pace.spend(1 + value.length / BYTES_PER_KEY)) yield;
     }
   } finally {

@@ -12,9 +12,9 @@ import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import { inSteps, underPin } from "../long-range.ts";
-import { asField, responseInSteps, whole } from "../long-result.ts";
-import { type EtcdContext, requireOpen } from "../context.ts";
+import { inSteps, guardedByPin } from "../long-range.ts";
+import { asField, responseInSteps, singleChunkMessage } from "../long-result.ts";
+import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
@@ -23,10 +23,10 @@ import { type RequiredPermission, permissionsOfOperation } from "../../../engine
 export const FIRST_CHUNK_KEYS = 10;
 export const MAX_CHUNK_KEYS = 2048;
 /** The maximum size of the keys and values in a chunk. A single larger key-value pair gets a chunk of its own. */
-export const CHUNK_BYTES = 1024 * 1024;
+export const RANGE_CHUNK_BYTES = 1024 * 1024;
 
 /** Throws GrpcError if the request asks for what a stream cannot do. */
-export function streamable(operation: RangeOperation): RangeOperation {
+export function requireStreamable(operation: RangeOperation): RangeOperation {
   const { order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
   if (order === "descending" || (order === "ascending" && sortBy !== "key"))
     throw new GrpcError(STATUS.unimplemented, "RangeStream does not support custom sort orders");
@@ -39,10 +39,10 @@ export function rangeStream(context: EtcdContext): ServedMethod {
   const { machine, access, clock } = context;
   return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
     const { call } = stream;
-    const operation = streamable(request);
+    const operation = requireStreamable(request);
     const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
     await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
-    if (!operation.serializable) requireOpen(context);
+    if (!operation.serializable) requireNotStandby(context);
     const refusal = revisionRefusal(machine.store, operation.revision);
     if (refusal !== null) throw etcdError(REFUSALS[refusal]);
     const revision = operation.revision > 0 ? operation.revision : machine.revision;
@@ -92,7 +92,7 @@ async function sendChunks(
   for (let maxKeys = FIRST_CHUNK_KEYS; rest !== null; maxKeys = Math.min(2 * maxKeys, MAX_CHUNK_KEYS)) {
     if (!queue.hasTime) await queue.run(() => {}, call.connection);
     rest = await inSteps(queue, call, sendChunk(rest, maxKeys), pin);
-    await stream.room();
+    await stream.waitUntilDrained();
   }
 }
 
@@ -114,7 +114,7 @@ async function sendSorted(
     for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
       const { key, valueLength } = versions.at(end);
       bytes += key.length + (operation.keysOnly ? 0 : valueLength);
-      if (end > start && bytes > CHUNK_BYTES) break;
+      if (end > start && bytes > RANGE_CHUNK_BYTES) break;
     }
     const isLast = end === versions.length;
     const chunk = { ...result, versions: versions.slice(start, end) };
@@ -125,7 +125,7 @@ async function sendSorted(
     await queue.run(() => {}, stream.call.connection);
     const isLast = await inSteps(queue, stream.call, sendChunk(maxKeys), pin);
     // Wait after the last chunk too: its values are read while it is sent, so the pin must still be held.
-    await stream.room();
+    await stream.waitUntilDrained();
     if (isLast) return;
   }
 }
@@ -138,8 +138,11 @@ function* respond(
 ): Generator<number | DamagedValue | void, void, void> {
   const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newPace());
   call.sendLong(
-    underPin(
-      asField(RANGE_STREAM_RESPONSE.range_response, "pieces" in response ? response : whole(response)),
+    guardedByPin(
+      asField(
+        RANGE_STREAM_RESPONSE.range_response,
+        "pieces" in response ? response : singleChunkMessage(response),
+      ),
       pin,
     ),
   );
@@ -159,7 +162,7 @@ function* chunkOf(
   let bytes = 0;
   yield* store.visitAt(range, revision, false, pace, (id) => {
     bytes += store.numberOf(id, "keyLength") + (keysOnly ? 0 : store.numberOf(id, "valueLength"));
-    if (ids.length < maxKeys && (ids.length === 0 || bytes <= CHUNK_BYTES)) return ids.push(id) > 0;
+    if (ids.length < maxKeys && (ids.length === 0 || bytes <= RANGE_CHUNK_BYTES)) return ids.push(id) > 0;
     next = { start: store.keyOf(id), end: range.end };
     return false;
   });

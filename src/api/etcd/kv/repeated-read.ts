@@ -4,26 +4,26 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { RANGE_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
 /** Returns the request rewritten to read at `revision`, which comes from the header of the first response. */
-export type Repeat = (request: Buffer, revision: Revision) => Buffer;
+export type ReadRewriter = (request: Buffer, revision: Revision) => Buffer;
 
 /** A RaftKV-only field number in TxnRequest. The field holds the revision at which a read-only transaction runs. */
-const READ_AT = 1000;
+const READ_REVISION_FIELD = 1000;
 
 export function repeatedRange(request: Buffer, revision: Revision): Buffer {
-  if (decoded(request, decodeRange).revision > 0) return request;
+  if (decodeWithinLimits(request, decodeRange).revision > 0) return request;
   // Appending overrides the revision, because protobuf uses the last occurrence of a field.
   return Buffer.concat([request, encodeMessage([[RANGE_REQUEST.revision, revision]])]);
 }
 
 export function repeatedTransaction(request: Buffer, revision: Revision): Buffer {
-  return Buffer.concat([request, encodeMessage([[READ_AT, revision]])]);
+  return Buffer.concat([request, encodeMessage([[READ_REVISION_FIELD, revision]])]);
 }
 
 /** Returns the revision of `repeatedTransaction`; 0 for any other valid request. */
 export function repeatedAt(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
-  return cursor.find(integerTag(READ_AT)) ? cursor.integer() : 0;
+  return cursor.find(integerTag(READ_REVISION_FIELD)) ? cursor.integer() : 0;
 }

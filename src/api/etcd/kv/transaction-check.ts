@@ -2,11 +2,11 @@ import { unreachable } from "../../../base/assert.ts";
 import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { isTransaction, type Operation, type Transaction } from "../../../engine/kv/txn/transaction.ts";
+import { isTransaction, type KvOperation, type TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import {
   DEFAULT_REQUEST_LIMITS,
-  maxOperationsInAll,
+  maxTotalOperations,
   type RequestLimits,
 } from "../../../net/requests/request-limits.ts";
 
@@ -20,10 +20,10 @@ export function maxScansOf({ maxOperations }: RequestLimits): number {
 
 /** Throws GrpcError if a transaction has too many operations or may modify a key twice. Deleting a key twice is allowed. */
 export function checkChanges(
-  { success, failure }: Transaction,
+  { success, failure }: TxnOperation,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): void {
-  if (countOf(success) + countOf(failure) > maxOperationsInAll(limits)) {
+  if (countOf(success) + countOf(failure) > maxTotalOperations(limits)) {
     throw etcdError("too many operations in txn request");
   }
   if (cannotConflict(success) && cannotConflict(failure)) return;
@@ -35,7 +35,7 @@ export function checkChanges(
 
 /** Refuses a transaction that may scan a key too often. Throws GrpcError. */
 export function checkOverlap(
-  transaction: Transaction,
+  transaction: TxnOperation,
   maxScans: number = maxScansOf(DEFAULT_REQUEST_LIMITS),
 ): void {
   const { compare, success, failure } = transaction;
@@ -51,7 +51,7 @@ export function checkOverlap(
 }
 
 /** Returns the ranges that may have several keys, or are read at an older revision. */
-function scansOf(operation: Operation): readonly KeyRange[] {
+function scansOf(operation: KvOperation): readonly KeyRange[] {
   if (operation.kind === "put") return [];
   if (operation.kind === "transaction") {
     const compared = operation.compare.map(({ range }) => range).filter((range) => onlyKeyOf(range) === null);
@@ -61,7 +61,7 @@ function scansOf(operation: Operation): readonly KeyRange[] {
   return isOld || onlyKeyOf(operation.range) === null ? [operation.range] : [];
 }
 
-export function comparesRanges(operation: Operation): boolean {
+export function comparesRanges(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   const { compare, success, failure } = operation;
   return (
@@ -72,14 +72,14 @@ export function comparesRanges(operation: Operation): boolean {
 }
 
 /** Recognises the usual branches, without sorting their keys: those that put no key, or change different single keys. */
-function cannotConflict(operations: readonly Operation[]): boolean {
+function cannotConflict(operations: readonly KvOperation[]): boolean {
   for (const each of operations)
     if (each.kind === "transaction" && !(cannotConflict(each.success) && cannotConflict(each.failure)))
       return false;
   if (operations.length <= 1) return true;
   const putBy = new Map<ByteString, number>();
   const deleted: (ByteString | null)[] = [];
-  const isFree = (operation: Operation, at: number): boolean => {
+  const isFree = (operation: KvOperation, at: number): boolean => {
     if (operation.kind === "transaction")
       return (
         operation.success.every((each) => isFree(each, at)) &&
@@ -93,7 +93,7 @@ function cannotConflict(operations: readonly Operation[]): boolean {
   );
 }
 
-function countOf(operations: readonly Operation[]): number {
+function countOf(operations: readonly KvOperation[]): number {
   let count = operations.length;
   for (const operation of operations) {
     if (operation.kind === "transaction") count += countOf(operation.success) + countOf(operation.failure);
@@ -101,7 +101,7 @@ function countOf(operations: readonly Operation[]): number {
   return count;
 }
 
-function putKeysOf(operation: Operation): readonly ByteString[] {
+function putKeysOf(operation: KvOperation): readonly ByteString[] {
   if (operation.kind === "transaction")
     return [...operation.success, ...operation.failure].flatMap(putKeysOf);
   return operation.kind === "put" ? [operation.key] : [];
@@ -124,7 +124,7 @@ interface Changes {
 }
 
 /** Throws GrpcError if one of the operations puts a key that another one puts or deletes. */
-function changesOf(operations: readonly Operation[], rankOf: RankOf): Changes {
+function changesOf(operations: readonly KvOperation[], rankOf: RankOf): Changes {
   const all = operations.map((operation) => changesOfOne(operation, rankOf));
   const putBy = new Map<number, Changes>();
   for (const changes of all) {
@@ -147,7 +147,7 @@ function countIn(ranks: Changes["puts"], { start, end }: RankRange): number {
   return Math.max(0, before(end) - before(start));
 }
 
-function changesOfOne(operation: Operation, rankOf: RankOf): Changes {
+function changesOfOne(operation: KvOperation, rankOf: RankOf): Changes {
   switch (operation.kind) {
     case "put":
       return { puts: [rankOf(operation.key)], deletes: [] };

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
-import type { Caller } from "../store-access.ts";
+import type { StoreCaller } from "../store-access.ts";
 import type { EtcdContext } from "../context.ts";
 
 const MAX_ID = 2n ** 63n - 1n;
@@ -11,7 +11,7 @@ const MAX_ID = 2n ** 63n - 1n;
  */
 export function grantLease(
   { access, newSecret }: EtcdContext,
-  caller: Caller,
+  caller: StoreCaller,
   ttlSeconds: number,
   chosen: LeaseId = NO_LEASE,
 ): Promise<Buffer> {

@@ -2,26 +2,26 @@
 import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { answering } from "../../../net/grpc/server/answering-method.ts";
+import { requestResponseStream } from "../../../net/grpc/server/answering-method.ts";
 import { SHARED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { NO_PERMISSIONS, reading, type RequiredPermissions } from "../../../auth/rights.ts";
-import { encodeFields, fieldIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
+import { NO_PERMISSIONS, readPermissionsFor, type RequiredPermissions } from "../../../auth/rights.ts";
+import { encodeFields, fieldDecoder, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import type { Answerer, Urgency } from "../../../routing/forward-handler.ts";
+import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/forward-handler.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
-import { RenewalGathering } from "./renewal-gathering.ts";
+import { RenewalBatcher } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
-import { PIECE_KEYS } from "../long-result.ts";
-import { type EtcdContext, requireOpen } from "../context.ts";
+import { KEYS_PER_CHUNK } from "../long-result.ts";
+import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
-import { type RequiredPermission, writingKeysOf } from "../../../engine/kv/auth/needs.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
+import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/auth/needs.ts";
 
 /** A shorter TTL is raised: the lease must outlive an election. */
 const MIN_TTL_SECONDS = 2;
@@ -35,8 +35,8 @@ const writer = new MessageWriter();
 
 // Read the first occurrence of each field: an older member checks permissions for that one and forwards the request
 // unchanged.
-const askedId = fieldIn("LeaseTimeToLiveRequest", "ID");
-const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys");
+const askedId = fieldDecoder("LeaseTimeToLiveRequest", "ID");
+const wantsKeys = fieldDecoder("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
@@ -71,9 +71,9 @@ function timeToLive({
   queue,
 }: EtcdContext): Handler<Etcd["LeaseTimeToLiveRequest"]> {
   const ask = access.atLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
-    const id = decoded(request, askedId);
+    const id = decodeWithinLimits(request, askedId);
     const lease = machine.store.leases.get(id);
-    const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys] : [];
+    const keys = lease !== null && decodeWithinLimits(request, wantsKeys) ? [...lease.keys] : [];
     const times = encodeFields("LeaseTimeToLiveResponse", {
       ID: id,
       TTL: lease === null ? -1 : leaseClock.remainingSeconds(id),
@@ -81,17 +81,17 @@ function timeToLive({
     });
     if (keys.length === 0) return times;
     const sorted = await inSteps(queue, null, sortedKeys(keys, machine.store.newPace()));
-    const pieces = await inSteps(
+    const chunks = await inSteps(
       queue,
       null,
       fieldsInSteps(sorted, sorted.length, (some) => encodeFields("LeaseTimeToLiveResponse", { keys: some })),
     );
-    return Buffer.concat([times, ...pieces]);
+    return Buffer.concat([times, ...chunks]);
   });
   return async (request, call) => {
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
-      hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : [];
+      hasKeys ? readPermissionsFor(machine.store.leases.get(id)?.keys ?? []) : [];
     // Encoded again, so that the leader answers for the lease whose rights are checked, even if the request has two ids.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
@@ -102,7 +102,7 @@ function timeToLive({
 function leases({ machine, headers, access, queue, rights }: EtcdContext): Handler {
   return async (_, call) => {
     function* needs(): Generator<RequiredPermission> {
-      for (const { keys } of machine.store.leases.all()) yield* reading(keys);
+      for (const { keys } of machine.store.leases.all()) yield* readPermissionsFor(keys);
     }
     if (rights.isEnabled) await access.resumed(call);
     // A partly applied entry may have detached some keys from their leases, so the permission check then uses a
@@ -123,16 +123,16 @@ function* fieldsInSteps<T>(
   count: number,
   encode: (some: readonly T[]) => Buffer,
 ): Steps<Buffer[]> {
-  const pieces: Buffer[] = [];
+  const chunks: Buffer[] = [];
   const some: T[] = [];
   let left = count;
   for (const item of items) {
     if (left-- === 0) break;
-    if (some.push(item) < PIECE_KEYS) continue;
-    pieces.push(encode(some.splice(0)));
+    if (some.push(item) < KEYS_PER_CHUNK) continue;
+    chunks.push(encode(some.splice(0)));
     yield;
   }
-  return [...pieces, encode(some)];
+  return [...chunks, encode(some)];
 }
 
 /**
@@ -141,46 +141,46 @@ function* fieldsInSteps<T>(
  */
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
-  const answer: Answerer = (leaderRequest) => {
-    requireOpen(context);
-    const ids = decoded(leaderRequest, decodeIds);
-    const undoings: Promise<boolean>[] = [];
+  const answer: LeaderRequestHandler = (leaderRequest) => {
+    requireNotStandby(context);
+    const ids = decodeWithinLimits(leaderRequest, decodeIds);
+    const ttlResets: Promise<boolean>[] = [];
     const times = ids.map((id) => {
       const seconds = leaseClock.renew(id);
-      const undoing = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
-      if (undoing !== null) undoings.push(undoing);
+      const ttlReset = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
+      if (ttlReset !== null) ttlResets.push(ttlReset);
       return seconds;
     });
     writer.clear();
     for (let at = ids.length - 1; at >= 0; at--)
       writeRenewal(writer, ids[at] as LeaseId, times[at] as number);
     const fields = writer.toBuffer(0);
-    if (undoings.length === 0) return fields;
-    return Promise.all(undoings).then((areDone) => (areDone.includes(false) ? ASK_AGAIN : fields));
+    if (ttlResets.length === 0) return fields;
+    return Promise.all(ttlResets).then((areDone) => (areDone.includes(false) ? ASK_AGAIN : fields));
   };
   // Leases keep expiring while a long write is applied, so renewals must not wait for that write.
-  const urgency: Urgency = {
+  const urgency: UrgentRequestHooks = {
     arrived: (leaderRequest) => leaseClock.extend(renewedIds(leaderRequest)),
-    needsApplied: (leaderRequest) => !leaseClock.areSettled(renewedIds(leaderRequest)),
+    needsApplied: (leaderRequest) => !leaseClock.areRenewable(renewedIds(leaderRequest)),
   };
   const ask = access.atLeader(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): RequiredPermissions =>
     function* () {
-      for (const id of ids) yield* writingKeysOf(id, machine.store);
+      for (const id of ids) yield* permissionsOfLease(id, machine.store);
     };
   const renew = async (call: ServerCall, ids: readonly LeaseId[]): Promise<readonly number[]> => {
     const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
       const fields = await ask(call, leaderRequest, needsOf(ids));
       // An empty reply means ASK_AGAIN, except for lease 0, whose request and response both encode as empty.
-      if (fields.length > 0 || leaderRequest.length === 0) return timesIn(new MessageCursor(fields));
+      if (fields.length > 0 || leaderRequest.length === 0) return decodeTtls(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
   };
-  const gathering = new RenewalGathering(context.clock);
-  return answering((call, fail) => {
+  const batcher = new RenewalBatcher(context.clock);
+  return requestResponseStream((call, fail) => {
     lossOfLeader(context, call).catch(fail);
-    const renewOne = gathering.of({
+    const renewOne = batcher.forStream({
       renew: (ids) => renew(call, ids),
       mayShare: (id) =>
         machine.clusterInfo.version >= SHARED_RENEWALS_VERSION &&
@@ -190,7 +190,7 @@ function keepAlive(context: EtcdContext): Method {
     return (request) => {
       let id = NO_LEASE;
       try {
-        id = decoded(request, decodeId);
+        id = decodeWithinLimits(request, decodeId);
       } catch (error) {
         return Promise.reject(error as Error);
       }
@@ -208,7 +208,7 @@ function writeRenewal(out: MessageWriter, id: LeaseId, seconds: number): void {
   out.field(LEASE_KEEP_ALIVE_RESPONSE.ID, id);
 }
 
-function timesIn(answer: MessageCursor): number[] {
+function decodeTtls(answer: MessageCursor): number[] {
   const times: number[] = [];
   for (let tag = answer.nextTag(); tag !== null; tag = answer.nextTag()) {
     if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.ID)) times.push(0);
@@ -232,7 +232,7 @@ function decodeIds(cursor: MessageCursor): LeaseId[] {
 /** Returns the lease ids in a forwarded request, or none if it is malformed. The handler reports that error later. */
 function renewedIds(leaderRequest: Buffer): readonly LeaseId[] {
   try {
-    return decoded(leaderRequest, decodeIds);
+    return decodeWithinLimits(leaderRequest, decodeIds);
   } catch {
     return [];
   }

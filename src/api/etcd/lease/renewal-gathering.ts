@@ -10,7 +10,7 @@ import type { LeaseId } from "../../../engine/kv/key-version.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
 
 /** The minimum interval between two batches. */
-const GATHER_MS = 25;
+const BATCH_INTERVAL_MS = 25;
 
 /** A renewal that arrives this soon after the previous response is assumed to come from a waiting caller. */
 const CHAINED_MS = 100;
@@ -22,14 +22,14 @@ export interface Renewer {
   mayShare(id: LeaseId): boolean;
 }
 
-interface GatheredRequest {
+interface RenewalBatch {
   readonly ids: LeaseId[];
   readonly times: Promise<readonly number[]>;
 }
 
-export class RenewalGathering {
+export class RenewalBatcher {
   readonly #clock: Clock;
-  #gathered: Promise<void> | null = null;
+  #nextBatch: Promise<void> | null = null;
   #nextMs = 0;
 
   constructor(clock: Clock) {
@@ -37,15 +37,15 @@ export class RenewalGathering {
   }
 
   /** Returns the renewal function for one stream. That function passes the new TTL to `answer` and resolves to the result. */
-  of({ renew, mayShare }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
+  forStream({ renew, mayShare }: Renewer): <R>(id: LeaseId, answer: (seconds: number) => R) => Promise<R> {
     const clock = this.#clock;
     let inFlight = 0;
     let hasOverlapped = false;
     let chainedUntilMs = Infinity;
-    let shared: GatheredRequest | null = null;
-    const gathered = (): GatheredRequest => {
+    let shared: RenewalBatch | null = null;
+    const gathered = (): RenewalBatch => {
       const ids: LeaseId[] = [];
-      const times = this.#gather().then(() => {
+      const times = this.#waitForBatch().then(() => {
         shared = null;
         return renew(ids);
       });
@@ -65,11 +65,11 @@ export class RenewalGathering {
     };
   }
 
-  #gather(): Promise<void> {
+  #waitForBatch(): Promise<void> {
     const clock = this.#clock;
-    return (this.#gathered ??= pause(clock, this.#nextMs - clock.nowMs()).finally(() => {
-      this.#nextMs = clock.nowMs() + GATHER_MS;
-      this.#gathered = null;
+    return (this.#nextBatch ??= pause(clock, this.#nextMs - clock.nowMs()).finally(() => {
+      this.#nextMs = clock.nowMs() + BATCH_INTERVAL_MS;
+      this.#nextBatch = null;
     }));
   }
 }

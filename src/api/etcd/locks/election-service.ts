@@ -11,25 +11,31 @@ import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
-import { fieldIn, fieldNumber } from "../../../net/wire/etcd-codec.ts";
+import { fieldDecoder, fieldNumber } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
-import { revisionOf } from "../header.ts";
+import { encodedResponseRevision } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
-import { explained } from "../damaged-value.ts";
+import { damageToGrpcError } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
-import { type EtcdContext, requireOpen } from "../context.ts";
-import { firstOf, leaving, takeTurn, transact, waiting } from "./queue.ts";
+import { type EtcdContext, requireNotStandby } from "../context.ts";
+import {
+  findLowestRanked,
+  dequeueTransaction,
+  waitUntilFirstInQueue,
+  commitQueueTransaction,
+  serveBlocking,
+} from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { queueOf } from "../../../net/requests/etcd-requests.ts";
 import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
 
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
   const { headers, machine } = context;
 
-  const campaign = waiting(context, RPC.Election.Campaign, async ({ name, lease, value }, stream) => {
-    const place = await takeTurn(context, stream, name, lease, value);
+  const campaign = serveBlocking(context, RPC.Election.Campaign, async ({ name, lease, value }, stream) => {
+    const place = await waitUntilFirstInQueue(context, stream, name, lease, value);
     if (place === null) throw electionError("verdict", "session is expired");
     const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
     return headers.message(place.enteredRevision, "CampaignResponse", { leader });
@@ -47,19 +53,21 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       } as const;
       const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
       const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
-      const response = await transact(context, call, transaction);
-      if (!decoded(response, fieldIn("TxnResponse", "succeeded")))
+      const response = await commitQueueTransaction(context, call, transaction);
+      if (!decodeWithinLimits(response, fieldDecoder("TxnResponse", "succeeded")))
         throw electionError("verdict", "not leader");
-      return headers.field(revisionOf(response));
+      return headers.field(encodedResponseRevision(response));
     },
   );
 
   const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
-    return headers.field(revisionOf(await transact(context, call, leaving(key, revision))));
+    return headers.field(
+      encodedResponseRevision(await commitQueueTransaction(context, call, dequeueTransaction(key, revision))),
+    );
   });
 
   const leader = serveUnary(context, RPC.Election.Leader, async (name, call) => {
-    requireOpen(context);
+    requireNotStandby(context);
     const range = queueOf(name);
     const { store, revision } = machine;
     const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
@@ -77,7 +85,7 @@ function observe(context: EtcdContext): ServedMethod {
     const range = queueOf(name);
     const needs = (): readonly RequiredPermission[] => [{ access: "read", range }];
     await context.access.ready(stream.call, needs);
-    requireOpen(context);
+    requireNotStandby(context);
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
     const observer = new Observer(context, stream, range);
@@ -90,7 +98,7 @@ function observe(context: EtcdContext): ServedMethod {
     });
     observer.start();
     try {
-      await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
+      await Promise.race([stream.whenAborted(), lossOfLeader(context, stream.call), loss.promise]);
     } finally {
       forget();
       observer.close();
@@ -106,7 +114,7 @@ class Observer implements WatchReceiver {
   /** The election leader last sent to the client. */
   #leader: Leader | null = null;
   /** Resolves when all changes so far have been sent to the client. null if none is pending. */
-  #telling: Promise<void> | null = null;
+  #pendingSend: Promise<void> | null = null;
   #isClosed = false;
 
   constructor(context: EtcdContext, stream: ServerStream, range: KeyRange) {
@@ -119,7 +127,7 @@ class Observer implements WatchReceiver {
   start(): void {
     const { hub } = this.#context;
     const { store } = hub;
-    this.#run(store, store.revision, this.#tell(store, store.revision));
+    this.#run(store, store.revision, this.#sendLeader(store, store.revision));
     if (this.#isClosed) return;
     this.#watch = new RangeWatch(hub, this.#range, store.revision + 1, this);
     this.#watch.start();
@@ -131,13 +139,13 @@ class Observer implements WatchReceiver {
   }
 
   get isDrained(): boolean {
-    return this.#telling === null && this.#stream.call.isDrained;
+    return this.#pendingSend === null && this.#stream.call.isDrained;
   }
 
   whenDrained(action: () => void): void {
     // A rejection means that the client has disconnected. It can be ignored, because the watch is then closed.
-    Promise.resolve(this.#telling)
-      .then(() => this.#stream.room())
+    Promise.resolve(this.#pendingSend)
+      .then(() => this.#stream.waitUntilDrained())
       .then(
         () => this.#context.queue.add({ run: action }),
         () => {},
@@ -157,26 +165,26 @@ class Observer implements WatchReceiver {
 
   /** Runs the first step of `work` at once, which is usually all. Further steps run in later turns with `revision` pinned. */
   #run(store: StoreReader, revision: Revision, work: Steps<void>): void {
-    const steps = this.#untilDamage(work);
+    const steps = this.#failCallOnError(work);
     if (steps.next().done === true) return;
     const unpin = store.pin(revision);
     const { queue } = this.#context;
-    this.#telling = queue
+    this.#pendingSend = queue
       .run(() => {})
       .then(() => inSteps(queue, null, steps))
       .finally(() => {
         unpin();
-        this.#telling = null;
+        this.#pendingSend = null;
       });
   }
 
-  *#untilDamage(steps: Steps<void>): Steps<void> {
+  *#failCallOnError(steps: Steps<void>): Steps<void> {
     try {
       yield* steps;
     } catch (error) {
       if (!(error instanceof DamagedValue || error instanceof GrpcError)) throw error;
       this.close();
-      this.#stream.call.fail(error instanceof GrpcError ? error : explained(error));
+      this.#stream.call.fail(error instanceof GrpcError ? error : damageToGrpcError(error));
     }
   }
 
@@ -189,13 +197,13 @@ class Observer implements WatchReceiver {
       if (this.#isClosed) return;
       if (modRevision > told && (this.#leader === null || key === this.#leader.key)) {
         told = modRevision;
-        yield* this.#tell(store, modRevision);
+        yield* this.#sendLeader(store, modRevision);
         if (pace.spend(pace.stepKeys / 4)) yield;
       } else if (pace.spend(1)) yield;
     }
   }
 
-  *#tell(store: StoreReader, revision: Revision): Steps<void> {
+  *#sendLeader(store: StoreReader, revision: Revision): Steps<void> {
     const [known, leader] = [this.#leader, yield* leaderAt(store, this.#range, revision)];
     this.#leader = leader;
     if (leader === null || this.#isClosed) return;
@@ -215,7 +223,7 @@ interface Leader {
 
 /** Returns the oldest key of the range; null: there is none. */
 function leaderAt(store: StoreReader, range: KeyRange, revision: Revision): Steps<Leader | null> {
-  return firstOf(store, range, revision, (createRevision) => createRevision, leaderOf);
+  return findLowestRanked(store, range, revision, (createRevision) => createRevision, leaderOf);
 }
 
 function leaderOf(version: LiveVersion): Leader {

@@ -1,17 +1,17 @@
 /** The service Lock of etcd. */
 import { STATUS } from "../../../net/grpc/status.ts";
 import { errorWith, etcdError } from "../../../net/wire/etcd-errors.ts";
-import { revisionOf } from "../header.ts";
+import { encodedResponseRevision } from "../header.ts";
 import type { EtcdContext } from "../context.ts";
-import { takeTurn, transact, waiting } from "./queue.ts";
+import { waitUntilFirstInQueue, commitQueueTransaction, serveBlocking } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { deleteOf } from "../../../net/requests/request-format.ts";
 
 export function lockService(context: EtcdContext): readonly ServedMethod[] {
   const { headers, machine } = context;
-  const lock = waiting(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
-    const place = await takeTurn(context, stream, name, lease, "");
+  const lock = serveBlocking(context, RPC.Lock.Lock, async ({ name, lease }, stream) => {
+    const place = await waitUntilFirstInQueue(context, stream, name, lease, "");
     if (place === null) throw errorWith("verdict", STATUS.unknown, "mutex: session is expired");
     return headers.message(machine.revision, "LockResponse", { key: place.key });
   });
@@ -19,7 +19,7 @@ export function lockService(context: EtcdContext): readonly ServedMethod[] {
     if (key === "") throw etcdError("key is not provided");
 
     const removal = { kind: "transaction", compare: [], success: [deleteOf(key)], failure: [] } as const;
-    return headers.field(revisionOf(await transact(context, call, removal)));
+    return headers.field(encodedResponseRevision(await commitQueueTransaction(context, call, removal)));
   });
   return [lock, unlock];
 }

@@ -12,17 +12,17 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
-import { patiently } from "../../../engine/kv/damaged-values.ts";
+import { retryAfterRepair } from "../../../engine/kv/damaged-values.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
-import type { Transaction } from "../../../engine/kv/txn/transaction.ts";
-import type { Watch } from "../../../engine/watch/watch-hub.ts";
+import type { TxnOperation } from "../../../engine/kv/txn/transaction.ts";
+import type { HubWatch } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { ROUTED_CALL } from "../../../routing/call-ids.ts";
-import type { Caller } from "../store-access.ts";
-import { fieldIn } from "../../../net/wire/etcd-codec.ts";
-import { revisionOf } from "../header.ts";
+import type { StoreCaller } from "../store-access.ts";
+import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
+import { encodedResponseRevision } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { inSteps } from "../long-range.ts";
@@ -31,19 +31,24 @@ import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { Declaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { keyInQueue, queueOf } from "../../../net/requests/etcd-requests.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { CLIENT_CALL } from "../../../net/wire/client-call.ts";
 
 /** The TTL of the lease that is granted when the client supplies none. */
 export const NEW_LEASE_SECONDS = 60;
 /** Metadata by which a frontend promises to retry after a lost connection, so that its client stays in the queue. */
-export const CALLS_AGAIN = "raftkv-calls-again";
+export const WILL_RETRY_HEADER = "raftkv-calls-again";
 
 /** The caller for operations that the server performs on its own behalf. */
-const ITSELF: Caller = { connection: null, header: () => null, remainingMs: null, record: new CallRecord() };
+const INTERNAL_CALLER: StoreCaller = {
+  connection: null,
+  header: () => null,
+  remainingMs: null,
+  record: new CallRecord(),
+};
 
 /** Returns the stream's caller without its deadline. A write that timed out could leave a key that blocks the queue. */
-function withoutDeadline({ call }: ServerStream): Caller {
+function withoutDeadline({ call }: ServerStream): StoreCaller {
   const { connection, record } = call;
   // Hide the call's retry ids: it causes several writes here, which must not be deduplicated as one.
   const header = (name: string): string | null =>
@@ -51,7 +56,7 @@ function withoutDeadline({ call }: ServerStream): Caller {
   return { connection, header, record, remainingMs: null };
 }
 
-export interface Place {
+export interface LockQueueEntry {
   readonly key: ByteString;
   readonly createRevision: Revision;
   readonly lease: LeaseId;
@@ -60,7 +65,7 @@ export interface Place {
 }
 
 /** Serves a unary call that may block indefinitely. It runs as a stream, because only streams are notified of cancellation. */
-export function waiting<Request>(
+export function serveBlocking<Request>(
   context: EtcdContext,
   rpc: Declaration<Request>,
   serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
@@ -75,31 +80,38 @@ export function waiting<Request>(
  * Joins the queue, and resolves when the client is first, or to null if its lease has ended. Cancelling the call leaves
  * the queue. Rejects with GrpcError.
  */
-export async function takeTurn(
+export async function waitUntilFirstInQueue(
   context: EtcdContext,
   stream: ServerStream,
   name: ByteString,
   givenLease: LeaseId,
   value: ByteString,
-): Promise<Place | null> {
+): Promise<LockQueueEntry | null> {
   const { machine, access, rights } = context;
   const caller = withoutDeadline(stream);
-  const forCaller: Caller = { ...ITSELF, author: rights.authorOf(caller) };
+  const forCaller: StoreCaller = { ...INTERNAL_CALLER, author: rights.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
   const key = keyInQueue(name, lease);
-  const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
+  const enteredRevision = encodedResponseRevision(
+    await commitQueueTransaction(context, caller, enqueueTransaction(key, value, lease)),
+  );
   let createRevision: Revision | undefined;
   for (;;) {
     // Catch up first: a lagging member may not have applied the expiry of the client's lease.
-    await access.ready(ITSELF, NO_PERMISSIONS);
+    await access.ready(INTERNAL_CALLER, NO_PERMISSIONS);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;
     if (stream.signal.aborted) {
-      if (!callsAgain(stream)) await transact(context, forCaller, leaving(key, createRevision));
+      if (!frontendWillRetry(stream))
+        await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
       throw new GrpcError(STATUS.cancelled, "context canceled");
     }
-    const before = await inSteps(context.queue, null, newestOf(machine.store, queueOf(name), createRevision));
+    const before = await inSteps(
+      context.queue,
+      null,
+      findPredecessor(machine.store, queueOf(name), createRevision),
+    );
     // The queue may have changed while it was read.
     if (stream.signal.aborted || machine.store.get(key)?.createRevision !== createRevision) continue;
     if (before !== null && machine.store.get(before.key)?.createRevision !== before.createRevision) continue;
@@ -107,22 +119,22 @@ export async function takeTurn(
       try {
         rights.check(caller, () => [{ access: "write", range: singleKey(key) }]);
       } catch (error) {
-        await transact(context, forCaller, leaving(key, createRevision));
+        await commitQueueTransaction(context, forCaller, dequeueTransaction(key, createRevision));
         throw error;
       }
       return { key, createRevision, lease, enteredRevision };
     }
-    await changeOf(context, stream, [key, before.key]);
+    await waitForKeyChange(context, stream, [key, before.key]);
   }
 }
 
 /** Whether only the connection to a frontend was lost. The client still waits there. */
-function callsAgain({ call }: ServerStream): boolean {
-  return call.isLost && call.header(CALLS_AGAIN) !== null;
+function frontendWillRetry({ call }: ServerStream): boolean {
+  return call.isLost && call.header(WILL_RETRY_HEADER) !== null;
 }
 
 /** Returns the transaction that creates the client's queue key, or updates its value if the key exists. */
-function entering(key: ByteString, value: ByteString, lease: LeaseId): Transaction {
+function enqueueTransaction(key: ByteString, value: ByteString, lease: LeaseId): TxnOperation {
   const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
   const range = singleKey(key);
   const isNew = { range, field: "createRevision", relation: "equal", operand: 0 } as const;
@@ -132,7 +144,7 @@ function entering(key: ByteString, value: ByteString, lease: LeaseId): Transacti
 }
 
 /** Returns the transaction that deletes the client's queue key, unless the key has been recreated. */
-export function leaving(key: ByteString, createRevision: Revision): Transaction {
+export function dequeueTransaction(key: ByteString, createRevision: Revision): TxnOperation {
   const range = singleKey(key);
   return {
     kind: "transaction",
@@ -143,20 +155,23 @@ export function leaving(key: ByteString, createRevision: Revision): Transaction 
 }
 
 /** Returns the key of the range that was created last before a revision; null: there is none. */
-function newestOf(
+function findPredecessor(
   store: StoreReader,
   range: KeyRange,
   before: Revision,
-): Steps<Pick<Place, "key" | "createRevision"> | null> {
+): Steps<Pick<LockQueueEntry, "key" | "createRevision"> | null> {
   const rank = (createRevision: Revision): number => (createRevision < before ? -createRevision : Infinity);
-  return firstOf(store, range, store.revision, rank, ({ key, createRevision }) => ({ key, createRevision }));
+  return findLowestRanked(store, range, store.revision, rank, ({ key, createRevision }) => ({
+    key,
+    createRevision,
+  }));
 }
 
 /**
  * Returns what `read` makes of the key with the lowest rank at a revision, which must be readable in the first step; null: there is
  * none below Infinity.
  */
-export function* firstOf<R>(
+export function* findLowestRanked<R>(
   store: StoreReader,
   range: KeyRange,
   revision: Revision,
@@ -171,29 +186,29 @@ export function* firstOf<R>(
       if (rank < lowest) [first, lowest] = [id, rank];
       return true;
     });
-    return lowest === Infinity ? null : yield* patiently(() => read(store.live(first)));
+    return lowest === Infinity ? null : yield* retryAfterRepair(() => read(store.live(first)));
   } finally {
     unpin();
   }
 }
 
 /** Resolves to the response, a TxnResponse. */
-export async function transact(
+export async function commitQueueTransaction(
   { access }: EtcdContext,
-  caller: Caller,
-  transaction: Transaction,
+  caller: StoreCaller,
+  transaction: TxnOperation,
 ): Promise<Buffer> {
   // A RequestOp begins with a tag and its length.
   const cursor = new MessageCursor(encodeOperation(transaction));
   cursor.nextTag();
   const request = cursor.view();
   // Decode the request to validate it. An undecodable log entry, such as one without a key, would stop every member.
-  const operation = decoded(request, (fields) => decodeTransaction(fields));
+  const operation = decodeWithinLimits(request, (fields) => decodeTransaction(fields));
   return access.write(caller, { kind: "operation", operation });
 }
 
 /** Resolves when one of the keys changes, or the client gives up. */
-function changeOf(
+function waitForKeyChange(
   { hub }: EtcdContext,
   { signal }: ServerStream,
   keys: readonly ByteString[],
@@ -204,12 +219,15 @@ function changeOf(
       signal.removeEventListener("abort", end);
       resolve();
     };
-    const watches = keys.map((key): Watch => ({ range: singleKey(key), changed: end, fellBehind: end }));
+    const watches = keys.map((key): HubWatch => ({ range: singleKey(key), changed: end, fellBehind: end }));
     signal.addEventListener("abort", end);
     for (const watch of watches) hub.add(watch);
   });
 }
 
-async function newLease(context: EtcdContext, caller: Caller): Promise<LeaseId> {
-  return decoded(await grantLease(context, caller, NEW_LEASE_SECONDS), fieldIn("LeaseGrantResponse", "ID"));
+async function newLease(context: EtcdContext, caller: StoreCaller): Promise<LeaseId> {
+  return decodeWithinLimits(
+    await grantLease(context, caller, NEW_LEASE_SECONDS),
+    fieldDecoder("LeaseGrantResponse", "ID"),
+  );
 }

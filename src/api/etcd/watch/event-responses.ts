@@ -7,7 +7,7 @@ import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
 import { waitOrThrow } from "../damaged-value.ts";
 import type { ResponseHeaders } from "../header.ts";
-import { PIECE_KEYS } from "../long-result.ts";
+import { KEYS_PER_CHUNK } from "../long-result.ts";
 import {
   encodeEventsStart,
   eventBytes,
@@ -17,11 +17,11 @@ import {
 } from "./watch-messages.ts";
 
 /** The count and size limits for the cache of encoded chunks that watches share. */
-const KEPT_PIECES = 16;
-const KEPT_BYTES = 8 * 1024 * 1024;
+const MAX_CACHED_CHUNKS = 16;
+const MAX_CACHED_BYTES = 8 * 1024 * 1024;
 
 /** Events that are encoded together. */
-interface Piece {
+interface EventChunk {
   readonly number: number;
   readonly changes: ChangeList;
   bytes: number;
@@ -29,16 +29,16 @@ interface Piece {
 
 /** The events of a change list that pass a watch's filters. Watches with the same options share one. */
 export class Selection {
-  readonly pieces: Piece[] = [];
+  readonly chunks: EventChunk[] = [];
   bytes = 0;
   /** A reusable view for reading previous values. null if the watch did not ask for `prev_kv`. */
   readonly #former: VersionView | null;
-  readonly #pieceBytes: number;
+  readonly #chunkBytes: number;
   #steps: Steps<void> | null;
   #lost: DamagedValue | null = null;
 
   constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
-    this.#pieceBytes = pieceBytes;
+    this.#chunkBytes = pieceBytes;
     this.#former = creation.wantsFormer ? changes.store.newView() : null;
     this.#steps = this.#measure(changes, creation, newNumber);
   }
@@ -51,7 +51,7 @@ export class Selection {
 
   /** A value of these events that is known to be lost. */
   get lostValue(): DamagedValue | null {
-    return this.#lost?.search === "lost" && !this.#lost.isGone ? this.#lost : null;
+    return this.#lost?.search === "lost" && !this.#lost.isResolved ? this.#lost : null;
   }
 
   /** For `catch`: remembers a lost value, and rethrows anything but a damaged one. */
@@ -62,34 +62,38 @@ export class Selection {
 
   /** Returns the version that a change replaced, if the watch wants it. The next call overwrites the result. */
   formerOf(changes: ChangeList, change: ShownVersion): ShownVersion | null {
-    return this.#shown(this.#former === null ? null : changes.formerIdOf(change));
+    return this.#previousVersionView(this.#former === null ? null : changes.formerIdOf(change));
   }
 
-  #shown(id: number | null): ShownVersion | null {
-    return id === null ? null : (this.#former?.show(id) ?? null);
+  #previousVersionView(id: number | null): ShownVersion | null {
+    return id === null ? null : (this.#former?.moveTo(id) ?? null);
   }
 
   *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
     const pace = new Pace(changes.store.stepKeys);
-    let piece: Piece | null = null;
+    let chunk: EventChunk | null = null;
     const view = changes.store.newView();
     for (const id of changes.ids()) {
-      const change = view.show(id);
+      const change = view.moveTo(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
         const formerId = this.#former === null ? null : changes.formerIdOf(change);
-        const bytes = eventBytes(change, this.#shown(formerId));
+        const bytes = eventBytes(change, this.#previousVersionView(formerId));
         try {
-          changes.store.checkKnown(id);
-          if (formerId !== null) changes.store.checkKnown(formerId);
+          changes.store.throwIfDamaged(id);
+          if (formerId !== null) changes.store.throwIfDamaged(formerId);
         } catch (error) {
           this.noteDamage(error);
         }
-        if (piece === null || piece.bytes + bytes > this.#pieceBytes || piece.changes.length === PIECE_KEYS) {
-          piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
-          this.pieces.push(piece);
+        if (
+          chunk === null ||
+          chunk.bytes + bytes > this.#chunkBytes ||
+          chunk.changes.length === KEYS_PER_CHUNK
+        ) {
+          chunk = { number: newNumber(), changes: changes.empty(), bytes: 0 };
+          this.chunks.push(chunk);
         }
-        piece.changes.addVersion(id);
-        piece.bytes += bytes;
+        chunk.changes.addVersion(id);
+        chunk.bytes += bytes;
         this.bytes += bytes;
       }
       if (pace.spend(1)) yield;
@@ -110,7 +114,7 @@ export class EventResponses {
   /** Recently encoded chunks, oldest first. remove.ts explains why this is an array and not a Map. */
   readonly #encoded: { readonly number: number; readonly bytes: Buffer }[] = [];
   #encodedBytes = 0;
-  #pieces = 0;
+  #nextChunkNumber = 0;
 
   /** `fragmentBytes`: the size at which a response is split, if the client allows that. A chunk is half that size. */
   constructor(headers: ResponseHeaders, fragmentBytes: number) {
@@ -124,7 +128,7 @@ export class EventResponses {
     this.#changes = changes;
     const selection =
       this.#selections.get(kindOf(creation)) ??
-      new Selection(changes, creation, this.#fragmentBytes / 2, () => this.#pieces++);
+      new Selection(changes, creation, this.#fragmentBytes / 2, () => this.#nextChunkNumber++);
     this.#selections.set(kindOf(creation), selection);
     return selection;
   }
@@ -141,42 +145,42 @@ export class EventResponses {
     let [first, bytes] = [0, 0];
     // All chunks share one time budget, because a single chunk may be too short to reveal a slow disk.
     let pace: Pace | undefined;
-    for (const [at, piece] of selection.pieces.entries()) {
-      bytes += piece.bytes;
-      const next = selection.pieces[at + 1];
+    for (const [at, chunk] of selection.chunks.entries()) {
+      bytes += chunk.bytes;
+      const next = selection.chunks[at + 1];
       if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
       const start = encodeEventsStart(header, watchId, next !== undefined);
-      pace ??= piece.changes.store.newPace();
-      const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1), pace);
+      pace ??= chunk.changes.store.newPace();
+      const pieces = this.#chunksOf(start, selection, selection.chunks.slice(first, at + 1), pace);
       messages.push({ byteLength: start.length + bytes, pieces });
       [first, bytes] = [at + 1, 0];
     }
     return messages;
   }
 
-  *#piecesOf(
+  *#chunksOf(
     start: Buffer,
     selection: Selection,
-    pieces: readonly Piece[],
+    pieces: readonly EventChunk[],
     pace: Pace,
   ): Generator<Uint8Array> {
     yield start;
-    for (const piece of pieces) {
-      yield this.#encoded.find(({ number }) => number === piece.number)?.bytes ??
-        (yield* this.#encode(selection, piece, pace));
+    for (const chunk of pieces) {
+      yield this.#encoded.find(({ number }) => number === chunk.number)?.bytes ??
+        (yield* this.#encode(selection, chunk, pace));
     }
   }
 
   *#encode(
     selection: Selection,
-    { number, changes, bytes }: Piece,
+    { number, changes, bytes }: EventChunk,
     pace: Pace,
   ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
     const view = changes.store.newView();
     const rest = [...changes.ids()];
     for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
-      const change = view.show(id);
+      const change = view.moveTo(id);
       const before = out.byteLength;
       try {
         writeEvent(out, change, selection.formerOf(changes, change));
@@ -189,7 +193,10 @@ export class EventResponses {
       if (pace.isOverdue()) yield PAUSE;
     }
     const encoded = this.#encoded;
-    while (encoded.length >= KEPT_PIECES || (encoded.length > 0 && this.#encodedBytes + bytes > KEPT_BYTES)) {
+    while (
+      encoded.length >= MAX_CACHED_CHUNKS ||
+      (encoded.length > 0 && this.#encodedBytes + bytes > MAX_CACHED_BYTES)
+    ) {
       this.#encodedBytes -= encoded.shift()?.bytes.length ?? 0;
     }
     encoded.push({ number, bytes: out.buffer });

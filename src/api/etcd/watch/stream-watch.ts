@@ -4,13 +4,13 @@ import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import type { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
-import { prefixOf } from "../../../net/grpc/message.ts";
+import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { PAUSE, type LongMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
 import type { StreamSteps } from "../../load/finished-calls.ts";
-import { WAIT, explained } from "../damaged-value.ts";
-import { underPin } from "../long-range.ts";
+import { REPAIR_PAUSE, damageToGrpcError } from "../damaged-value.ts";
+import { guardedByPin } from "../long-range.ts";
 import { SMALL_BYTES } from "../long-result.ts";
 import type { WatchCreation, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
@@ -42,11 +42,11 @@ export class StreamWatch implements WatchReceiver {
   readonly #watch: RangeWatch;
   /** Whether events were sent since the last progress interval. */
   #hasSent = false;
-  #waiting = 0;
+  #queuedLists = 0;
   /** The number of events queued in the outbox. Reset when the watch closes. */
   #pendingEvents = 0;
   /** How many queued change lists must be skipped, because an earlier list's pin expired. */
-  #dropping = 0;
+  #listsToDrop = 0;
 
   constructor(owner: WatchOwner, id: WatchId, creation: WatchCreation) {
     this.#owner = owner;
@@ -61,7 +61,7 @@ export class StreamWatch implements WatchReceiver {
 
   /** Whether the watch is reading from history, because its client is slow or asked for a past revision. */
   get isLagging(): boolean {
-    return !this.#watch.knows(Infinity);
+    return !this.#watch.isSyncedTo(Infinity);
   }
 
   start(): void {
@@ -74,7 +74,7 @@ export class StreamWatch implements WatchReceiver {
   }
 
   knows(revision: Revision): boolean {
-    return this.#watch.knows(revision);
+    return this.#watch.isSyncedTo(revision);
   }
 
   /** Called when progress is due. Returns whether the client wants to be told, and has got no event for a while. */
@@ -85,7 +85,7 @@ export class StreamWatch implements WatchReceiver {
   }
 
   get isDrained(): boolean {
-    return this.#waiting < MAX_WAITING;
+    return this.#queuedLists < MAX_WAITING;
   }
 
   whenDrained(action: () => void): void {
@@ -114,7 +114,7 @@ export class StreamWatch implements WatchReceiver {
       );
     }
     const pin = hub.pinChanges(first);
-    this.#waiting += 1;
+    this.#queuedLists += 1;
     const { length } = changes;
     this.#addPending(length);
     outbox.add(() => {
@@ -131,17 +131,17 @@ export class StreamWatch implements WatchReceiver {
 
   /** Sends or drops a queued change list. Returns false if it must be called again. */
   #sendWaiting(selection: Selection, first: Revision, revision: Revision, pin: ClientPin): boolean {
-    if (this.#dropping === 0 && !pin.isHeld) {
-      this.#dropping = this.#waiting;
+    if (this.#listsToDrop === 0 && !pin.isHeld) {
+      this.#listsToDrop = this.#queuedLists;
       this.#owner.dropped();
       this.#watch.rewind(first);
     }
-    if (this.#dropping > 0) {
-      this.#dropping -= 1;
+    if (this.#listsToDrop > 0) {
+      this.#listsToDrop -= 1;
       pin.release();
     } else if (selection.measure()) this.#respond(selection, first, revision, pin);
     else return false;
-    this.#waiting -= 1;
+    this.#queuedLists -= 1;
     return true;
   }
 
@@ -167,7 +167,7 @@ export class StreamWatch implements WatchReceiver {
       // Fail before sending: etcd's Go client ignores a status that arrives mid-message, and would resume the watch
       // forever.
       pin?.release();
-      this.#owner.fail(explained(selection.lostValue));
+      this.#owner.fail(damageToGrpcError(selection.lostValue));
     } else if (pin !== null && selection.bytes > SMALL_BYTES) this.#sendLong(messages, pin);
     else if (this.#sendAtOnce(messages)) pin?.release();
     else {
@@ -181,9 +181,9 @@ export class StreamWatch implements WatchReceiver {
     const framed: Buffer[] = [];
     try {
       for (const { byteLength, pieces } of messages) {
-        const parts: Uint8Array[] = [prefixOf(byteLength)];
+        const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
         for (const piece of pieces) {
-          if (piece === WAIT || piece === PAUSE) return false;
+          if (piece === REPAIR_PAUSE || piece === PAUSE) return false;
           parts.push(piece);
         }
         framed.push(Buffer.concat(parts));
@@ -199,7 +199,7 @@ export class StreamWatch implements WatchReceiver {
 
   #sendLong(messages: readonly LongMessage[], pin: ClientPin): void {
     for (const message of messages) {
-      const long = underPin(message, pin);
+      const long = guardedByPin(message, pin);
       this.#owner.call.sendLong(
         message === messages.at(-1) ? { ...long, release: () => pin.release() } : long,
       );

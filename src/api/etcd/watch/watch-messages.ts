@@ -5,7 +5,7 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { ShownVersion } from "../../../engine/kv/store/store-reader.ts";
 import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
-import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
+import { keyRangeFromEtcd } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
   EVENT,
   WATCH_CANCEL_REQUEST,
@@ -72,7 +72,7 @@ function decodeCreation(cursor: MessageCursor): WatchCreation {
   return {
     kind: "create",
     // An empty key means the smallest possible key.
-    range: rangeOf(key === "" ? "\0" : key, rangeEnd),
+    range: keyRangeFromEtcd(key === "" ? "\0" : key, rangeEnd),
     startRevision,
     wantsProgress,
     wantsPuts: !filters.has(NO_PUTS),

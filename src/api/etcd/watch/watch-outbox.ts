@@ -24,11 +24,11 @@ export class WatchOutbox implements Task {
   /** `pin` is released if the stream ends before the job is done. */
   add(job: Job, pin: ClientPin | null = null): void {
     if (this.#isClosed) pin?.release();
-    else if (this.#jobs.push({ job, pin }) === 1) this.#waitForRoom();
+    else if (this.#jobs.push({ job, pin }) === 1) this.#runWhenWritable();
   }
 
   /** Resolves when the jobs so far are done and the client can receive more. Rejects when the call has failed. */
-  async room(): Promise<void> {
+  async untilDrained(): Promise<void> {
     const { signal } = this.#stream;
     if (!this.isEmpty && !signal.aborted) {
       const { promise, resolve } = Promise.withResolvers<void>();
@@ -38,7 +38,7 @@ export class WatchOutbox implements Task {
       await promise;
       signal.removeEventListener("abort", wake);
     }
-    await this.#stream.room();
+    await this.#stream.waitUntilDrained();
   }
 
   close(): void {
@@ -55,12 +55,12 @@ export class WatchOutbox implements Task {
       this.#jobs.shift();
       if (this.isEmpty || !this.#stream.call.isDrained || clock.nowMs() >= endMs) break;
     }
-    if (!this.isEmpty) this.#waitForRoom();
+    if (!this.isEmpty) this.#runWhenWritable();
   }
 
-  #waitForRoom(): void {
+  #runWhenWritable(): void {
     // A rejection means that the client has disconnected. It can be ignored, because the outbox is then closed.
-    this.#stream.room().then(
+    this.#stream.waitUntilDrained().then(
       () => this.#queue.add(this, this.#stream.call.connection),
       () => {},
     );

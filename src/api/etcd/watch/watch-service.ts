@@ -9,7 +9,7 @@ import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
-import { NO_PERMISSIONS, type Holder, type Rights } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS, type AuthorizedCaller, type Authorizer } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
@@ -29,7 +29,7 @@ import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;
-  readonly rights: Pick<Rights, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
+  readonly rights: Pick<Authorizer, "check" | "refusalOf" | "latest" | "onChange" | "isCatchingUp">;
   readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
@@ -75,8 +75,8 @@ class WatchStream implements WatchOwner {
   #drops = 0;
   #progress: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
-  #holder: Holder | null = null;
-  readonly #forget: () => void;
+  #holder: AuthorizedCaller | null = null;
+  readonly #unsubscribe: () => void;
 
   constructor(context: WatchContext, responses: EventResponses, stream: ServerStream) {
     this.#context = context;
@@ -88,7 +88,7 @@ class WatchStream implements WatchOwner {
     this.finished = context.finished;
     this.#open = { call: stream.call, watches: this.#watches };
     this.finished?.watchStreams.add(this.#open);
-    this.#forget = context.rights.onChange(() => this.#rightsChanged());
+    this.#unsubscribe = context.rights.onChange(() => this.#rightsChanged());
     this.hub.onLoad.add(this.#endAll);
   }
 
@@ -102,14 +102,14 @@ class WatchStream implements WatchOwner {
       if (this.call.isOver) return;
       await this.#handle(message);
       // Backpressure: read no further request until the client has read the responses.
-      await this.outbox.room();
+      await this.outbox.untilDrained();
     }
     // Keep sending events after the client has half-closed the stream.
-    await this.#stream.over();
+    await this.#stream.whenAborted();
   }
 
   close(): void {
-    this.#forget();
+    this.#unsubscribe();
     this.hub.onLoad.delete(this.#endAll);
     this.finished?.watchStreams.delete(this.#open);
     this.outbox.close();
@@ -135,7 +135,7 @@ class WatchStream implements WatchOwner {
 
   /** Throws GrpcError if the message is malformed. */
   #handle(message: Buffer): Promise<void> | void {
-    const request = decoded(message);
+    const request = decodeRequest(message);
     this.finished?.step(
       "request",
       this.call,
@@ -149,7 +149,7 @@ class WatchStream implements WatchOwner {
       case "cancel":
         return this.#cancel(request.watchId);
       case "progress":
-        return new Promise((resolve) => this.hub.whenTold(() => resolve(this.#answerProgress())));
+        return new Promise((resolve) => this.hub.whenDelivered(() => resolve(this.#answerProgress())));
       case undefined:
     }
   }
@@ -167,7 +167,7 @@ class WatchStream implements WatchOwner {
     };
     if (creation.startRevision < 0) return refuse("etcdserver: mvcc: required revision has been compacted");
     try {
-      this.#holder = this.#context.rights.check(this.#stream.call, () => reading(creation.range));
+      this.#holder = this.#context.rights.check(this.#stream.call, () => readPermissionFor(creation.range));
     } catch (error) {
       if (!(error instanceof GrpcError) || isTemporary(error)) throw error;
       return refuse(withStatus(error));
@@ -200,7 +200,7 @@ class WatchStream implements WatchOwner {
   #rightsChanged(): void {
     for (const [watchId, watch] of this.#watches) {
       const refusal =
-        this.#holder && this.#context.rights.refusalOf(this.#holder, () => reading(watch.range));
+        this.#holder && this.#context.rights.refusalOf(this.#holder, () => readPermissionFor(watch.range));
       if (refusal === null) continue;
       if (isTemporary(refusal)) return this.fail(refusal);
       watch.close();
@@ -243,7 +243,7 @@ class WatchStream implements WatchOwner {
   }
 }
 
-function reading(range: KeyRange): readonly RequiredPermission[] {
+function readPermissionFor(range: KeyRange): readonly RequiredPermission[] {
   return [{ access: "read", range }];
 }
 
@@ -263,7 +263,7 @@ const STATUS_NAMES: Readonly<Record<number, string>> = {
   [STATUS.unauthenticated]: "Unauthenticated",
 };
 
-function decoded(message: Buffer): ReturnType<typeof decodeWatchRequest> {
+function decodeRequest(message: Buffer): ReturnType<typeof decodeWatchRequest> {
   try {
     return decodeWatchRequest(message);
   } catch (error) {

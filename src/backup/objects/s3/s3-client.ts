@@ -40,7 +40,7 @@ export async function createS3Client(
   silenceMs: number,
   bucketRegion: string | null = null,
 ): Promise<S3Client> {
-  const profileName = variable("AWS_PROFILE");
+  const profileName = envVariable("AWS_PROFILE");
   const profile: Profile | undefined = (await parseKnownFiles({ ignoreCache: true }))[
     profileName ?? "default"
   ];
@@ -49,21 +49,21 @@ export async function createS3Client(
   }
   const endpoint =
     settings.endpoint ??
-    variable("AWS_ENDPOINT_URL_S3") ??
-    variable("AWS_ENDPOINT_URL") ??
+    envVariable("AWS_ENDPOINT_URL_S3") ??
+    envVariable("AWS_ENDPOINT_URL") ??
     profile?.endpoint_url;
   if (endpoint !== undefined && !(/^https?:\/\/[^@]+$/i.test(endpoint) && URL.canParse(endpoint))) {
     throw wrongSetting(
       "the endpoint of S3 must be a URL without a user, such as https://s3.example.com:9000",
     );
   }
-  const caFile = settings.caFile ?? variable("AWS_CA_BUNDLE") ?? profile?.ca_bundle;
+  const caFile = settings.caFile ?? envVariable("AWS_CA_BUNDLE") ?? profile?.ca_bundle;
   const ca = caFile === undefined ? {} : { ca: [...getCACertificates(), await readCa(caFile)] };
   const shared = {
     region:
       settings.region ??
-      variable("AWS_REGION") ??
-      variable("AWS_DEFAULT_REGION") ??
+      envVariable("AWS_REGION") ??
+      envVariable("AWS_DEFAULT_REGION") ??
       profile?.region ??
       "us-east-1",
     defaultsMode: "standard",
@@ -92,26 +92,32 @@ export async function createS3Client(
 
 /** Returns the first source that is configured. If it fails, no other is tried, because that would be another identity. */
 function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3ClientConfig): Credentials {
-  const [accessKeyId, secretAccessKey] = [variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")];
+  const [accessKeyId, secretAccessKey] = [
+    envVariable("AWS_ACCESS_KEY_ID"),
+    envVariable("AWS_SECRET_ACCESS_KEY"),
+  ];
   if (accessKeyId !== undefined || secretAccessKey !== undefined) {
     if (accessKeyId === undefined || secretAccessKey === undefined) {
       throw wrongSetting("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither");
     }
-    const sessionToken = variable("AWS_SESSION_TOKEN");
+    const sessionToken = envVariable("AWS_SESSION_TOKEN");
     return { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) };
   }
-  if (variable("AWS_WEB_IDENTITY_TOKEN_FILE") !== undefined) {
-    if (variable("AWS_ROLE_ARN") === undefined)
+  if (envVariable("AWS_WEB_IDENTITY_TOKEN_FILE") !== undefined) {
+    if (envVariable("AWS_ROLE_ARN") === undefined)
       throw wrongSetting("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN");
-    return named("web identity", fromTokenFile({ clientConfig }));
+    return withSourceInErrors("web identity", fromTokenFile({ clientConfig }));
   }
   if (Object.keys(profile).some((field) => CREDENTIAL_FIELDS.test(field))) {
-    return named("the profile", fromIni({ clientConfig, ignoreCache: true }));
+    return withSourceInErrors("the profile", fromIni({ clientConfig, ignoreCache: true }));
   }
-  if (variable("AWS_CONTAINER_CREDENTIALS_FULL_URI") ?? variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")) {
-    return named("the container", fromHttp({}));
+  if (
+    envVariable("AWS_CONTAINER_CREDENTIALS_FULL_URI") ??
+    envVariable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+  ) {
+    return withSourceInErrors("the container", fromHttp({}));
   }
-  if (settings.usesInstanceMetadata) return named("instance metadata", fromInstanceMetadata());
+  if (settings.usesInstanceMetadata) return withSourceInErrors("instance metadata", fromInstanceMetadata());
   throw wrongSetting(
     "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, " +
       "or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN, or give --s3-instance-metadata",
@@ -119,7 +125,7 @@ function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3C
 }
 
 /** Returns a provider whose errors name the source, so that they are not taken for errors of the bucket. */
-function named<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
+function withSourceInErrors<T>(source: string, provider: () => Promise<T>): () => Promise<T> {
   return () =>
     provider().catch((error: unknown) => {
       throw new RaftKvError("unavailable", `no credentials from ${source}: ${describeError(error)}`);
@@ -138,7 +144,7 @@ async function readCa(file: string): Promise<string> {
  * Returns an environment variable, or undefined if it is empty. It is trimmed, because Kubernetes secrets often end in
  * a newline.
  */
-function variable(name: string): string | undefined {
+function envVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 

@@ -5,7 +5,7 @@ import { backoffMs } from "../../../base/backoff.ts";
 import { describeError, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
 import { createS3Client, type S3Settings } from "./s3-client.ts";
 
-export interface S3Patience {
+export interface S3RetryPolicy {
   readonly attempts: number;
   /** The longest pause before the second attempt. It doubles with each attempt. */
   readonly backoffMs: number;
@@ -13,13 +13,13 @@ export interface S3Patience {
   readonly silenceMs: number;
 }
 
-export const S3_PATIENCE: S3Patience = { attempts: 5, backoffMs: 200, silenceMs: 10_000 };
+export const S3_RETRY_POLICY: S3RetryPolicy = { attempts: 5, backoffMs: 200, silenceMs: 10_000 };
 
 /** An attempt's total timeout, as a multiple of `silenceMs`. It bounds an endless response or a hung credentials helper. */
-const SILENCES_PER_ATTEMPT = 60;
+const ATTEMPT_TIMEOUT_FACTOR = 60;
 
 /** An upload's idle timeout, as a multiple of `silenceMs`. It is longer because kernel buffers hide the progress. */
-const SILENCES_PER_WRITE = 3;
+const UPLOAD_IDLE_FACTOR = 3;
 const WRITE_BYTES = 64 * 1024;
 
 interface UploadBody {
@@ -34,18 +34,18 @@ interface UploadBody {
  */
 export class S3Requests {
   readonly #settings: S3Settings;
-  readonly #patience: S3Patience;
+  readonly #retryPolicy: S3RetryPolicy;
   #client: S3Client | null = null;
   #bucketRegion: string | null = null;
 
-  constructor(settings: S3Settings, patience: S3Patience) {
+  constructor(settings: S3Settings, retryPolicy: S3RetryPolicy) {
     this.#settings = settings;
-    this.#patience = patience;
+    this.#retryPolicy = retryPolicy;
   }
 
   /** Resolves to the cached or a new client, without sending a request. Rejects with RaftKvError for wrong settings. */
   async client(): Promise<S3Client> {
-    this.#client ??= await createS3Client(this.#settings, this.#patience.silenceMs, this.#bucketRegion);
+    this.#client ??= await createS3Client(this.#settings, this.#retryPolicy.silenceMs, this.#bucketRegion);
     return this.#client;
   }
 
@@ -54,13 +54,13 @@ export class S3Requests {
     for (let attempt = 1; ; attempt += 1) {
       const client = await this.client();
       try {
-        return await this.#limited(client, request(client));
+        return await this.#withDeadline(client, request(client));
       } catch (error) {
         const region = bucketRegionOf(error);
         if (
           region !== null &&
           region !== (await client.config.region()) &&
-          attempt < this.#patience.attempts
+          attempt < this.#retryPolicy.attempts
         ) {
           this.#bucketRegion = region;
           this.#client = null;
@@ -82,7 +82,7 @@ export class S3Requests {
     const ContentMD5 = chunks.reduce((md5, chunk) => md5.update(chunk), createHash("md5")).digest("base64");
     return this.send(what, (client) => {
       const stall = new AbortController();
-      const timer = setTimeout(() => stall.abort(), this.#patience.silenceMs * SILENCES_PER_WRITE);
+      const timer = setTimeout(() => stall.abort(), this.#retryPolicy.silenceMs * UPLOAD_IDLE_FACTOR);
       const Body = Readable.from(
         writesOf(chunks, () => timer.refresh()),
         { objectMode: false },
@@ -101,14 +101,14 @@ export class S3Requests {
     const code = codeOf(cause);
     // The next request reads the credentials again, because their file may have changed.
     if (code === "permissionDenied" || isExpired(cause)) this.#client = null;
-    if (code !== "unavailable" || attempt >= this.#patience.attempts) {
+    if (code !== "unavailable" || attempt >= this.#retryPolicy.attempts) {
       throw new RaftKvError(code, `cannot ${what}: ${reasonOf(cause)}`, { cause });
     }
-    await Bun.sleep(backoffMs({ firstMs: this.#patience.backoffMs }, attempt) * (0.5 + Math.random() / 2));
+    await Bun.sleep(backoffMs({ firstMs: this.#retryPolicy.backoffMs }, attempt) * (0.5 + Math.random() / 2));
   }
 
-  async #limited<T>(client: S3Client, response: Promise<T>): Promise<T> {
-    const limitMs = this.#patience.silenceMs * SILENCES_PER_ATTEMPT;
+  async #withDeadline<T>(client: S3Client, response: Promise<T>): Promise<T> {
+    const limitMs = this.#retryPolicy.silenceMs * ATTEMPT_TIMEOUT_FACTOR;
     const { promise: timeout, reject } = Promise.withResolvers<never>();
     const timer = setTimeout(() => {
       reject(new Error(`no complete answer within ${limitMs / 1000} s`));
@@ -157,8 +157,8 @@ function codeOf(error: unknown): ErrorCode {
   const status = error.$metadata.httpStatusCode ?? 500;
   if (status === 507 || /Quota|StorageFull/.test(error.name)) return "diskFull";
   // RequestTimeTooSkewed is transient, because the SDK then signs with the server's time.
-  const isPassing = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
-  if (isPassing || isExpired(error) || [200, 408, 412, 429].includes(status) || status >= 500)
+  const isTransient = /RequestTime|BadDigest|IncompleteBody|OperationAborted|NoSuchUpload/.test(error.name);
+  if (isTransient || isExpired(error) || [200, 408, 412, 429].includes(status) || status >= 500)
     return "unavailable";
   return status === 401 || status === 403 ? "permissionDenied" : "failedPrecondition";
 }

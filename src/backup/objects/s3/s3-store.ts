@@ -23,10 +23,10 @@ import {
   sortedByName,
   type ObjectContent,
   type ObjectStore,
-  type StoredObject,
+  type ObjectInfo,
 } from "../object-store.ts";
 import type { S3Settings } from "./s3-client.ts";
-import { S3_PATIENCE, s3ErrorName, S3Requests, type S3Patience } from "./s3-requests.ts";
+import { S3_RETRY_POLICY, s3ErrorName, S3Requests, type S3RetryPolicy } from "./s3-requests.ts";
 
 const MIB = 1024 * 1024;
 const MIN_PART_MIB = 8;
@@ -60,9 +60,9 @@ export class S3Store implements ObjectStore {
   static async open(
     location: string,
     settings: S3Settings,
-    patience: S3Patience = S3_PATIENCE,
+    retryPolicy: S3RetryPolicy = S3_RETRY_POLICY,
   ): Promise<S3Store> {
-    const requests = new S3Requests(settings, patience);
+    const requests = new S3Requests(settings, retryPolicy);
     await requests.client();
     return new S3Store(location, requests);
   }
@@ -113,9 +113,9 @@ export class S3Store implements ObjectStore {
     }
   }
 
-  async list(prefix: string): Promise<readonly StoredObject[]> {
+  async list(prefix: string): Promise<readonly ObjectInfo[]> {
     const what = `list ${this.location}/${prefix}`;
-    const objects: StoredObject[] = [];
+    const objects: ObjectInfo[] = [];
     for (let token: string | undefined; ;) {
       const input = { Bucket: this.#bucket, Prefix: this.#prefix + prefix, ContinuationToken: token };
       const page = await this.#requests.send(what, (s3) => s3.send(new ListObjectsV2Command(input)));

@@ -33,7 +33,7 @@ export const backupForgetCommand = clientCommand({
       });
     }
     const names = archivesOf(members).flatMap(({ name }) => name || []);
-    const [name, ...others] = archive === null ? names : namesMeant(archive, names);
+    const [name, ...others] = archive === null ? names : matchingArchiveNames(archive, names);
     if (name === undefined || others.length > 0) {
       const known =
         names.length === 0
@@ -52,7 +52,7 @@ export const backupForgetCommand = clientCommand({
   },
 });
 
-function namesMeant(typed: string, names: readonly string[]): readonly string[] {
+function matchingArchiveNames(typed: string, names: readonly string[]): readonly string[] {
   if (names.includes(typed)) return [typed];
   return names.filter(
     (name) => name === resolve(typed) || name.split(" at ")[0] === typed.replace(/\/+$/, ""),

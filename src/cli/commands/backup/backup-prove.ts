@@ -1,6 +1,6 @@
 /** Runs the agent's test restore in a child process, so that the agent itself needs no memory for a restored state. */
 import { setPriority } from "node:os";
-import { proveArchive } from "../../../backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../backup/archive/proof.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";
@@ -17,7 +17,7 @@ import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const NAME = "backup-prove";
 const PROVEN = "proven";
-const OTHER_KEYS = "its newest base is for other keys than the key file has";
+const KEY_MISMATCH_TEXT = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
 /** The internal command of the child process, hidden from `raftkv --help`. */
@@ -35,14 +35,14 @@ export const backupProveCommand = command({
     const keyFile = values["archive-key"];
     const key = keyFile === null ? null : await ArchiveKey.parse(keyFile, await Bun.stdin.text());
     const store = await openArchiveObjects(archive, values, "read", key);
-    if (await store.hasOtherKeys(base)) return done(OTHER_KEYS, { damage: OTHER_KEYS });
-    const damage = await proveArchive({ store, directory: spoolDirectory(), onProgress }, base);
+    if (await store.hasOtherKeys(base)) return done(KEY_MISMATCH_TEXT, { damage: KEY_MISMATCH_TEXT });
+    const damage = await testRestoreArchive({ store, directory: spoolDirectory(), onProgress }, base);
     return done(damage ?? PROVEN, { damage });
   },
 });
 
-/** Runs `proveArchive` in a child process, which `signal` kills. The keys go through stdin, because their file may be a pipe. */
-export async function proveInChild(
+/** Runs `testRestoreArchive` in a child process, which `signal` kills. The keys go through stdin, because their file may be a pipe. */
+export async function testRestoreInChild(
   archive: string,
   values: ArchiveValues,
   key: ArchiveKey | null,

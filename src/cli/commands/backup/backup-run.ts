@@ -19,8 +19,8 @@ import {
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
 import { retention, freeText, seconds } from "../../shared/values.ts";
-import { lastingConnection } from "./lasting-connection.ts";
-import { proveInChild } from "./backup-prove.ts";
+import { longLivedConnection } from "./lasting-connection.ts";
+import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
@@ -70,11 +70,11 @@ export const backupRunCommand = command({
     refuseCopiedPod();
     configureLogging(values["log-level"]);
     const log = createLogger("backup");
-    const { addresses, ...connection } = await lastingConnection(values);
+    const { addresses, ...connection } = await longLivedConnection(values);
     const dialer = ofFrontend === null ? connection.dialer : frontendDialer(ofFrontend, values.secret);
     const key = values["archive-key"] === null ? null : await ArchiveKey.read(values["archive-key"]);
     const store = await openArchiveObjects(archive, values, "write", key);
-    const { Agent } = await import("../../../backup/agent/agent.ts");
+    const { BackupAgent } = await import("../../../backup/agent/agent.ts");
     const { RemoteSources } = await import("../../../backup/agent/sources.ts");
     return {
       kind: "service",
@@ -84,14 +84,14 @@ export const backupRunCommand = command({
         const sources = new RemoteSources(addresses, dialer, ofFrontend === null ? connection.user : null);
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
-        const agent = new Agent({
+        const agent = new BackupAgent({
           name: values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
           archiveArguments: archiveArgumentsOf(archive, values),
           wallMs: Date.now,
           intervalMs: values.interval,
           listEveryMs: listingIntervalMs(archive),
           proveEveryMs: 1000 * values["prove-every"],
-          prove: (base) => proveInChild(archive, values, key, base, ended.signal),
+          prove: (base) => testRestoreInChild(archive, values, key, base, ended.signal),
           store,
           sources,
           clock: systemClock,

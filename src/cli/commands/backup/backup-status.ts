@@ -9,9 +9,9 @@ import {
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
-import { historyId, keysOf, timeText } from "../../../backup/archive/coverage-text.ts";
+import { historyId, lastKeyCount, isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { quietUntilMs } from "../../../backup/archive/quiet-time.ts";
-import { candidatesOf } from "../../../backup/archive/choice.ts";
+import { candidateHistories } from "../../../backup/archive/choice.ts";
 import { saveLatestCommand } from "../../../backup/archive/choice-advice.ts";
 
 export const backupStatusCommand = command({
@@ -29,7 +29,7 @@ export const backupStatusCommand = command({
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
     const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));
-    const needsChoice = candidatesOf(clusters, null, nowMs).length > 1;
+    const needsChoice = candidateHistories(clusters, null, nowMs).length > 1;
     if (needsChoice) texts.push(choiceText(clusters, archiveArgumentsOf(archive, values)));
     const json = {
       needsChoice,
@@ -70,7 +70,7 @@ function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
   return [
     ...coverageRows(cluster),
     ...(quiet === null ? [] : [["quiet", `no further write until ${quiet}`] as const]),
-    ...(keysOf(cluster) === null ? [] : [["keys", `${keysOf(cluster)}`] as const]),
+    ...(lastKeyCount(cluster) === null ? [] : [["keys", `${lastKeyCount(cluster)}`] as const]),
     ["lag", lag],
     ["size", `${formatSize(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
   ];
@@ -88,7 +88,7 @@ function jsonOf(cluster: HistoryCatalogue, nowMs: number): object {
 
 function quietUntil(cluster: HistoryCatalogue, nowMs: number): string | null {
   const timeMs = quietUntilMs(cluster, nowMs);
-  return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : timeText(timeMs);
+  return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : isoTimeText(timeMs);
 }
 
 function ageMs({ spans }: HistoryCatalogue, nowMs: number): number | null {

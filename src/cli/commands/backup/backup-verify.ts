@@ -1,9 +1,9 @@
-import { markText, historyId } from "../../../backup/archive/coverage-text.ts";
+import { archivePositionText, historyId } from "../../../backup/archive/coverage-text.ts";
 import { verifyCluster, type Verification } from "../../../backup/archive/verification.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
-import { commandReading, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { commandReadContext, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
-import { LiveLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
 import { clusterText, coverageJson, coverageRows, markJson, shownClusters, type Row } from "./coverage.ts";
 
 export const backupVerifyCommand = command({
@@ -19,11 +19,11 @@ export const backupVerifyCommand = command({
   run: async ({ archive, ...values }) => ({
     kind: "job",
     async run(signal) {
-      using line = new LiveLine();
+      using line = new ProgressLine();
       const store = await openArchiveObjects(archive, values, "read");
       const results: Verification[] = [];
       for (const cluster of await shownClusters(store, values["from-cluster"]))
-        results.push(await verifyCluster({ ...commandReading(line, signal), store }, cluster));
+        results.push(await verifyCluster({ ...commandReadContext(line, signal), store }, cluster));
       const isIntact = results.every(isSound);
       const ok = isIntact && results.at(-1)?.matches !== 0;
       const problem = isIntact ? "has no hash that confirms its latest history" : "is damaged or has a gap";
@@ -43,13 +43,13 @@ function rowsOf({ intact, problems, matches, lastMatch, last }: Verification): r
   const compared =
     lastMatch === null
       ? "no state was confirmed by a hash of the cluster"
-      : `equal to the cluster's at ${markText(lastMatch)}${matches > 1 ? `, and at ${matches - 1} earlier` : ""}`;
+      : `equal to the cluster's at ${archivePositionText(lastMatch)}${matches > 1 ? `, and at ${matches - 1} earlier` : ""}`;
   return [
     ...coverageRows(intact),
     ...problems.map((problem): Row => ["DAMAGE", problem]),
     ...(last === null
       ? []
-      : [["restored", `${last.keys} keys at ${markText(last)}, hash ${last.hash}`] as const]),
+      : [["restored", `${last.keys} keys at ${archivePositionText(last)}, hash ${last.hash}`] as const]),
     ["hash", compared],
     ...(lastMatch === null || lastMatch.index === last?.index || problems.length > 0
       ? []

@@ -2,8 +2,14 @@
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { HistoryCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, namedHistories } from "../../../backup/archive/choice.ts";
-import { markText, missingText, spanText, timeText, keysOf } from "../../../backup/archive/coverage-text.ts";
-import type { Mark } from "../../../backup/archive/layout.ts";
+import {
+  archivePositionText,
+  missingText,
+  restorableSpanText,
+  isoTimeText,
+  lastKeyCount,
+} from "../../../backup/archive/coverage-text.ts";
+import type { ArchivePosition } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
 /** Resolves to the histories with this id, or to all. Rejects with RaftKvError if there are none. */
@@ -31,7 +37,7 @@ export function coverageRows(history: HistoryCatalogue): readonly Row[] {
       const text = index === 0 ? `not proven to continue ${parent}` : `${parent}, up to its entry ${index}`;
       return [-1, ["origin", text]] as const;
     }),
-    ...spans.map((span) => [span.first.index, ["restorable", spanText(span)]] as const),
+    ...spans.map((span) => [span.first.index, ["restorable", restorableSpanText(span)]] as const),
     ...gaps.map((gap) => [(gap.after?.index ?? -1) + 0.5, ["GAP", gapText(history, gap)]] as const),
   ];
   const sorted = rows.toSorted((a, b) => a[0] - b[0]).map(([, row]) => row);
@@ -49,8 +55,8 @@ function originsOf({
 
 function gapText({ clusterId, branch }: HistoryCatalogue, gap: Gap): string {
   const ends = [
-    ...(gap.after === null ? [] : [`after ${markText(gap.after)}`]),
-    ...(gap.before === null ? [] : [`before ${markText(gap.before)}`]),
+    ...(gap.after === null ? [] : [`after ${archivePositionText(gap.after)}`]),
+    ...(gap.before === null ? [] : [`before ${archivePositionText(gap.before)}`]),
   ];
   return `${ends.join(", ") || "everything"}: ${missingText(clusterId, gap, branch)}`;
 }
@@ -61,7 +67,7 @@ export function coverageJson(history: HistoryCatalogue): object {
     clusterId,
     history: `${clusterId}.${branch}`,
     origins: originsOf(history),
-    keys: keysOf(history),
+    keys: lastKeyCount(history),
     restorable: spans.map(({ first, last }) => ({ from: markJson(first), to: markJson(last) })),
     gaps: gaps.map((gap) => ({
       after: markJson(gap.after),
@@ -71,11 +77,11 @@ export function coverageJson(history: HistoryCatalogue): object {
   };
 }
 
-export function markJson(mark: Mark | null): object | null {
+export function markJson(mark: ArchivePosition | null): object | null {
   if (mark === null) return null;
   return {
     index: mark.index,
     revision: mark.revision || null,
-    time: mark.timeMs === 0 ? null : timeText(mark.timeMs),
+    time: mark.timeMs === 0 ? null : isoTimeText(mark.timeMs),
   };
 }

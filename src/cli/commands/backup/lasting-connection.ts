@@ -2,12 +2,12 @@
 import type { AgentUser } from "../../../backup/agent/sources.ts";
 import type { Account } from "../../../client-core/login.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { destinationOf } from "../../shared/connection/destination.ts";
-import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
+import { connectionTargetOf } from "../../shared/connection/destination.ts";
+import { dialerOf, type ConnectionFlags } from "../../shared/client-command.ts";
 import type { CommonValues, ValuesOf } from "../../shared/command.ts";
 import { currentAccounts, withLogin } from "../../shared/password.ts";
 
-interface LastingConnection {
+interface LongLivedConnection {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** The user to log in as; null without --user. */
@@ -15,10 +15,10 @@ interface LastingConnection {
 }
 
 /** Resolves addresses and credentials without needing a running cluster. Rejects with UsageError or RaftKvError. */
-export async function lastingConnection(
-  values: ValuesOf<ConnectionOptions> & Pick<CommonValues, "given" | "httpsOption">,
-): Promise<LastingConnection> {
-  const { addresses, tlsFiles, user } = await destinationOf(values);
+export async function longLivedConnection(
+  values: ValuesOf<ConnectionFlags> & Pick<CommonValues, "given" | "httpsOption">,
+): Promise<LongLivedConnection> {
+  const { addresses, tlsFiles, user } = await connectionTargetOf(values);
   const dialer = dialerOf(values, tlsFiles);
   if (user === null) return { addresses, dialer, user };
   let known = await withLogin(user, async (given) => given);

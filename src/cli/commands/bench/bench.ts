@@ -8,7 +8,7 @@ import { oldBenchFields } from "../../legacy/bench-fields.ts";
 import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { LiveLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
 import { seconds, serverList, share } from "../../shared/values.ts";
 
 /** A server accepts this many calls at once on one connection. */
@@ -54,7 +54,7 @@ export const benchCommand = clientCommand({
         servers === null
           ? new FrontendTarget(address, calls)
           : new ServersTarget(await allServers(dialer, servers, timeout), calls);
-      using progress = new LiveLine();
+      using progress = new ProgressLine();
       const load = {
         reads,
         clients,

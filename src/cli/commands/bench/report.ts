@@ -11,8 +11,10 @@ export function benchText(result: BenchResult): string {
   const { seconds, answered, puts, gets, errors, elections, cpuShare } = result;
   const busy = cpuShare > BUSY_SHARE ? ": it may be the limit, run several benchmarks at once" : "";
   return [
-    `throughput  ${whole(perSecond(result))} /s: ${whole(answered)} calls in ${seconds.toFixed(1)} s`,
-    ...[...errors].map(([code, { count, example }]) => `errors      ${whole(count)} × ${code}: ${example}`),
+    `throughput  ${formatInteger(perSecond(result))} /s: ${formatInteger(answered)} calls in ${seconds.toFixed(1)} s`,
+    ...[...errors].map(
+      ([code, { count, example }]) => `errors      ${formatInteger(count)} × ${code}: ${example}`,
+    ),
     `elections   ${elections ?? "unknown: no server answers"}`,
     `this client ${Math.round(cpuShare * 100)} % of a core${busy}`,
     "",
@@ -44,7 +46,7 @@ function latencyRows(label: string, histogram: RecordableHistogram): readonly st
   if (histogram.count === 0) return [];
   const { count, mean, max } = histogram;
   const times = [mean, ...PERCENTILES.map((percentile) => histogram.percentile(percentile)), max];
-  return [latencyRow(label, [whole(count), ...times.map(milliseconds)])];
+  return [latencyRow(label, [formatInteger(count), ...times.map(milliseconds)])];
 }
 
 function latencyRow(label: string, cells: readonly string[]): string {
@@ -64,6 +66,6 @@ function milliseconds(us: number): string {
   return `${(us / 1000).toFixed(us < 10_000 ? 2 : 1)} ms`;
 }
 
-function whole(number: number): string {
+function formatInteger(number: number): string {
   return Math.round(number).toLocaleString("en");
 }

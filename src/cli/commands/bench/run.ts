@@ -2,7 +2,7 @@ import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
 import type { BenchReply, BenchTarget } from "./target.ts";
-import { keyName, Workload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
+import { keyName, BenchWorkload, type LoadOperation, type WorkloadOptions } from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
@@ -67,7 +67,7 @@ export async function runBench(
   onProgress: (text: string) => void,
 ): Promise<BenchResult> {
   const term = await target.term();
-  const workload = new Workload(options);
+  const workload = new BenchWorkload(options);
   if (options.reads > 0) await writeKeys(target, options, workload, signal, onProgress);
   const load = new Load(target, options, workload);
   const reporting = setInterval(() => onProgress(load.progress), 200);
@@ -85,7 +85,7 @@ export async function runBench(
 async function writeKeys(
   target: BenchTarget,
   { keys, valueBytes }: BenchOptions,
-  workload: Workload,
+  workload: BenchWorkload,
   signal: AbortSignal,
   onProgress: (text: string) => void,
 ): Promise<void> {
@@ -104,7 +104,7 @@ async function writeKeys(
 class Load {
   readonly #target: BenchTarget;
   readonly #options: BenchOptions;
-  readonly #workload: Workload;
+  readonly #workload: BenchWorkload;
   readonly #startMs = performance.now();
   /** When the measurement begins. */
   readonly #fromMs: number;
@@ -120,7 +120,7 @@ class Load {
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
   readonly #errors = new Map<string, ErrorCount>();
 
-  constructor(target: BenchTarget, options: BenchOptions, workload: Workload) {
+  constructor(target: BenchTarget, options: BenchOptions, workload: BenchWorkload) {
     this.#target = target;
     this.#options = options;
     this.#workload = workload;

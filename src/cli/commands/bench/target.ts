@@ -46,7 +46,7 @@ export class FrontendTarget implements BenchTarget {
 
   call(operation: LoadOperation): Promise<BenchReply> {
     const { consistency, timeoutMs } = this.#options;
-    const client = inTurn(this.#clients, this.#calls++);
+    const client = roundRobin(this.#clients, this.#calls++);
     const { key } = operation;
     if (operation.kind === "put") {
       return client.call("Put", { key, value: operation.value }, timeoutMs).catch(resultOf);
@@ -56,12 +56,12 @@ export class FrontendTarget implements BenchTarget {
   }
 
   putMany(writes: readonly Buffer[]): Promise<BenchReply> {
-    return inTurn(this.#clients, 0).call("PutMany", { writes }, this.#options.timeoutMs).catch(resultOf);
+    return roundRobin(this.#clients, 0).call("PutMany", { writes }, this.#options.timeoutMs).catch(resultOf);
   }
 
   async term(): Promise<number> {
     using frontend = new FrontendClient(
-      inTurn(this.#clients, 0).address,
+      roundRobin(this.#clients, 0).address,
       this.#options.timeoutMs,
       this.#options.dialer,
     );
@@ -97,8 +97,8 @@ export class ServersTarget implements BenchTarget {
     const { kind, key } = operation;
     const turn = this.#calls++;
     if (kind === "get" && consistency === "local") {
-      const server = inTurn(this.#servers, turn);
-      const client = inTurn(server, Math.floor(turn / this.#servers.length));
+      const server = roundRobin(this.#servers, turn);
+      const client = roundRobin(server, Math.floor(turn / this.#servers.length));
       return client.call("Get", { arg: key, consistency: "LOCAL" }, timeoutMs).catch(resultOf);
     }
     return this.#callLeader(turn, (leader) =>
@@ -114,7 +114,7 @@ export class ServersTarget implements BenchTarget {
 
   async term(): Promise<number> {
     const answers = await Promise.allSettled(
-      this.#servers.map((server) => inTurn(server, 0).call("Status", {}, this.#options.timeoutMs)),
+      this.#servers.map((server) => roundRobin(server, 0).call("Status", {}, this.#options.timeoutMs)),
     );
     const terms = answers.map((answer) => (answer.status === "fulfilled" ? answer.value.term : -1));
     const term = Math.max(...terms);
@@ -137,7 +137,7 @@ export class ServersTarget implements BenchTarget {
     send: (leader: RpcClient<"KeyValueStore">) => Promise<BenchReply>,
   ): Promise<BenchReply> {
     const leader = this.#leader;
-    const result = await send(inTurn(inTurn(this.#servers, leader), turn)).catch(resultOf);
+    const result = await send(roundRobin(roundRobin(this.#servers, leader), turn)).catch(resultOf);
     const isGone = result.code === "NOT_LEADER" || result.code === "unavailable";
     // Only the first of several concurrent failures advances to the next server.
     if (isGone && leader === this.#leader) this.#leader = (leader + 1) % this.#servers.length;
@@ -150,6 +150,6 @@ function resultOf(error: unknown): BenchReply {
   throw error;
 }
 
-function inTurn<T>(list: readonly T[], turn: number): T {
+function roundRobin<T>(list: readonly T[], turn: number): T {
   return defined(list[turn % list.length], "an empty list has no turns");
 }

@@ -18,7 +18,7 @@ const DIFFERENT_VALUES = 65_536;
 const LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /** Draws the operations of a benchmark. They are the same for the same seed. */
-export class Workload {
+export class BenchWorkload {
   readonly #options: WorkloadOptions;
   readonly #random: Random;
   readonly #text: Buffer;

@@ -1,13 +1,13 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { committedIndexOf, stopVerdict } from "../../../health/stopping.ts";
 import {
   backupLagOf,
   clusterNotes,
   clusterProblems,
   problem,
-  strangerProblem,
+  otherClusterProblem,
   type Problem,
 } from "../../../health/problems.ts";
 import { nameSuffix } from "../../../health/naming.ts";
@@ -15,8 +15,8 @@ import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { givenMember, serverOf } from "../../shared/named-member.ts";
-import { done, type Done } from "../../shared/result.ts";
+import { memberSelector, resolveServerId } from "../../shared/named-member.ts";
+import { done, type FinishedResult } from "../../shared/result.ts";
 import { backupLines, problemLine } from "./status.ts";
 import { archivesOf } from "../../../health/archives.ts";
 import { compareAt } from "../../../health/member-calls.ts";
@@ -24,14 +24,14 @@ import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "./client-certificates.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 import { formerSourceReport } from "../follow/former-source.ts";
-import { survey } from "./survey.ts";
+import { surveyEndpoints } from "./survey.ts";
 import type { CallFlags } from "../../../health/command-text.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
 const CATCH_UP_MS = 500;
 
-export const checkCommand = clientCommand({
+export const checkClusterCommand = clientCommand({
   name: "check",
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
@@ -42,7 +42,7 @@ export const checkCommand = clientCommand({
   options: {
     stop: option(
       "MEMBER",
-      givenMember,
+      memberSelector,
       "Only answer whether the member with this name or id can be stopped now",
     ),
   },
@@ -52,11 +52,12 @@ export const checkCommand = clientCommand({
   async run(values) {
     const { stop, timeout, dialer } = values;
     const endMs = systemClock.nowMs() + timeout;
-    const { main, strangers, frontendProblems, notes } = await survey(values);
+    const { main, otherClusters, frontendProblems, notes } = await surveyEndpoints(values);
     const { address, members, arrivedMs } = main;
     const flags = callFlagsOf(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
-    if (stop !== null) return await stopAnswer(frontend, members, await serverOf(frontend, stop), flags);
+    if (stop !== null)
+      return await stopAnswer(frontend, members, await resolveServerId(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
     const [verdicts, clientNotes, source] = await Promise.all([
@@ -66,11 +67,13 @@ export const checkCommand = clientCommand({
     ]);
     const problems = [
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
-      ...strangers.map((stranger) => strangerProblem(main, stranger, callFlagsOf(values, stranger.address))),
+      ...otherClusters.map((stranger) =>
+        otherClusterProblem(main, stranger, callFlagsOf(values, stranger.address)),
+      ),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
       ...frontendProblems,
     ];
-    return attention(members, problems, [
+    return healthReport(members, problems, [
       ...notes,
       ...clusterNotes(members, flags),
       ...clientNotes,
@@ -89,16 +92,16 @@ async function verdictsOf(
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     // An older server lacks CompareMembers, so compare the members from here.
-    if (isUnknownCall(error)) return compareAt(members, frontend.dialer, systemClock, leftMs());
+    if (isUnimplemented(error)) return compareAt(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }
 }
 
-function attention(
+function healthReport(
   members: readonly MemberStatus[],
   problems: readonly Problem[],
   notes: readonly string[],
-): Done {
+): FinishedResult {
   const backupLagMs = backupLagOf(members);
   const ok = problems.length === 0;
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
@@ -122,7 +125,7 @@ async function stopAnswer(
   first: readonly MemberStatus[],
   id: number,
   flags: CallFlags,
-): Promise<Done> {
+): Promise<FinishedResult> {
   if (!first.some((member) => member.id === id)) {
     const ids = first.map((member) => member.id).join(", ");
     throw new RaftKvError("invalidArgument", `server ${id} is not a member: use one of the servers ${ids}`);

@@ -3,7 +3,7 @@
  * its handshake, so the client may have a new one already.
  */
 import { expectedError, RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 
@@ -28,7 +28,7 @@ export async function clientCertificateNotes(
 }
 
 function causeOf(error: RaftKvError): string {
-  if (isUnknownCall(error)) return "the process at --address is too old";
+  if (isUnimplemented(error)) return "the process at --address is too old";
   return error.code === "permissionDenied" ? "that needs the rights of root" : error.message;
 }
 

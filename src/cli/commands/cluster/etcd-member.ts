@@ -2,7 +2,7 @@
 import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { EtcdClient } from "../../../cli-client/etcd-client.ts";
-import { UsageError, type Done } from "../../shared/result.ts";
+import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { shellWord } from "../../../health/command-text.ts";
 
 /** A name that --initial-cluster can hold, and that a terminal shows as text. */
@@ -14,7 +14,7 @@ export async function addEtcdMember(
   name: string,
   urls: readonly ServerUrl[],
   isLearner: boolean,
-): Promise<Done> {
+): Promise<FinishedResult> {
   if (!USABLE_NAME.test(name)) {
     throw new UsageError('the name must have 1 to 253 printable characters, without spaces, "," and "="');
   }

@@ -6,7 +6,7 @@ import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
 import { printable } from "../../../base/observability/printable.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
@@ -19,7 +19,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { formatTime, localZone } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime, localZone } from "../../../backup/undo/past-point.ts";
 import { printRemark, printText, coloured } from "../../shared/terminal.ts";
 
 const POLL_MS = 1000;
@@ -88,7 +88,7 @@ export const eventsCommand = clientCommand({
 
 async function askCluster(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
   const reply = await connection.call(nativeRpc("Journal", "Events"), { sinceMs }).catch((error: unknown) => {
-    if (!isUnknownCall(error)) throw error;
+    if (!isUnimplemented(error)) throw error;
     throw new RaftKvError(
       "failedPrecondition",
       "that member or frontend is too old to show events: upgrade it, or give another one with --address",
@@ -173,9 +173,9 @@ function eventLine(event: JournalEvent, members: readonly JournalSource[], zone:
     ...(member === undefined ? [] : [labelOf(member, members)]),
     text,
     ...(author.length === 0 ? [] : [`(${author.join(" ")})`]),
-    ...(repeats === 0 ? [] : [`(${repeats + 1} times until ${formatTime(lastMs, zone).slice(11, 19)})`]),
+    ...(repeats === 0 ? [] : [`(${repeats + 1} times until ${formatZonedTime(lastMs, zone).slice(11, 19)})`]),
   ];
-  return `${formatTime(timeMs, zone)}  ${coloured(COLOURS[levelOf(kind)], printable(parts.join(" ")))}`;
+  return `${formatZonedTime(timeMs, zone)}  ${coloured(COLOURS[levelOf(kind)], printable(parts.join(" ")))}`;
 }
 
 function eventJson(event: JournalEvent, members: readonly JournalSource[], zone: string): object {
@@ -183,7 +183,7 @@ function eventJson(event: JournalEvent, members: readonly JournalSource[], zone:
   const { term, formerLeader = null, leaderlessMs = null } = event;
   return {
     id,
-    time: formatTime(timeMs, zone),
+    time: formatZonedTime(timeMs, zone),
     timeMs,
     kind,
     level: levelOf(kind),
@@ -192,7 +192,7 @@ function eventJson(event: JournalEvent, members: readonly JournalSource[], zone:
     cause: cause || null,
     author: user === "" && address === "" ? null : { user: user || null, address },
     count: repeats + 1,
-    ...(repeats > 0 && { lastTime: formatTime(lastMs, zone) }),
+    ...(repeats > 0 && { lastTime: formatZonedTime(lastMs, zone) }),
     ...(kind === "elected" && { term, formerLeader, leaderlessMs }),
   };
 }

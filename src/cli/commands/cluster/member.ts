@@ -7,7 +7,13 @@ import { MEMBER, SERVER_ID } from "../../shared/options.ts";
 import { done, UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { reachableAddress, utf8Text } from "../../shared/values.ts";
-import { detailsOf, NAME_HEADINGS, nameCells, namesToJson, serverOf } from "../../shared/named-member.ts";
+import {
+  detailsOf,
+  NAME_HEADINGS,
+  nameCells,
+  namesToJson,
+  resolveServerId,
+} from "../../shared/named-member.ts";
 import { peerUrls } from "../../etcd/flag-values.ts";
 import { addEtcdMember } from "./etcd-member.ts";
 
@@ -83,7 +89,7 @@ export const memberPromoteCommand = clientCommand({
   arguments: { id: MEMBER },
   timeoutSeconds: 10,
   async run({ id: given, frontend }) {
-    const id = await serverOf(frontend, given);
+    const id = await resolveServerId(frontend, given);
     await frontend.call("PromoteMember", { arg: id });
     const { text, json } = await detailsOf(frontend, id);
     return done(`server ${id} has a vote now${text}`, { ok: true, id, ...json });
@@ -100,7 +106,7 @@ export const memberRemoveCommand = clientCommand({
   timeoutSeconds: 10,
   examples: ["member remove infra2", "member remove 8e9e05c52164694d", "member remove 2"],
   async run({ id: given, frontend }) {
-    const id = await serverOf(frontend, given);
+    const id = await resolveServerId(frontend, given);
     const { text, json } = await detailsOf(frontend, id);
     await frontend.call("RemoveMember", { arg: id });
     return done(`server ${id} is no longer a member${text}`, { ok: true, id, ...json });

@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
@@ -38,14 +38,14 @@ export const newClusterCommand = clientCommand({
       await frontend.call("StartRaft", { arg: servers });
     } else {
       const present = await presentMembers(frontend, setsAside);
-      if (present !== null && !setsAside) throw alreadyThere(present);
+      if (present !== null && !setsAside) throw clusterExistsError(present);
       if (present !== null && !yes) confirmAtTerminal(question(address, present, servers));
       oldFiles = await createCluster(frontend, servers, present !== null);
     }
     const running = `a cluster of ${servers} ${servers === 1 ? "server" : "servers"} is running`;
     const output = {
       stdout: oldFiles === null ? running : `${running}\nthe data of the previous cluster is in ${oldFiles}`,
-      stderr: oldFiles === null ? null : wayBack(oldFiles),
+      stderr: oldFiles === null ? null : rollbackInstructions(oldFiles),
       json: { ok: true, servers, oldFiles },
     };
     return { kind: "done", exitCode: 0, output };
@@ -68,7 +68,7 @@ async function presentMembers(
   throw new RaftKvError("failedPrecondition", "this is a member of a cluster: only a frontend creates one");
 }
 
-function alreadyThere(members: readonly MemberStatus[]): RaftKvError {
+function clusterExistsError(members: readonly MemberStatus[]): RaftKvError {
   const { length } = members;
   const isStopped = members.every(({ supervised, server }) => supervised && server === null);
   const start = isStopped
@@ -99,7 +99,7 @@ async function createCluster(
   try {
     return decodeText((await frontend.call("NewCluster", { arg: servers })).value) || null;
   } catch (error) {
-    if (!isUnknownCall(error)) throw error;
+    if (!isUnimplemented(error)) throw error;
   }
   if (hasCluster) {
     const what = `the frontend at ${frontend.address} is of an earlier release, which can only erase its cluster`;
@@ -110,7 +110,7 @@ async function createCluster(
   return null;
 }
 
-function wayBack(oldFiles: string): string {
+function rollbackInstructions(oldFiles: string): string {
   const [state, name] = [dirname(oldFiles), basename(oldFiles)];
   const unwanted = `${state}${name.replace(/^cluster/, "")}`;
   return [

@@ -2,7 +2,7 @@ import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { MEMBER } from "../../shared/options.ts";
 import { done } from "../../shared/result.ts";
-import { serverOf } from "../../shared/named-member.ts";
+import { resolveServerId } from "../../shared/named-member.ts";
 
 export const replaceCommand = clientCommand({
   name: "replace",
@@ -17,7 +17,7 @@ export const replaceCommand = clientCommand({
   timeoutSeconds: 30,
   examples: ["replace 2"],
   async run({ id: given, frontend }) {
-    const id = await serverOf(frontend, given);
+    const id = await resolveServerId(frontend, given);
     const { value } = await frontend.call("ReplaceServer", { arg: id });
     const oldFiles = decodeText(value) || null;
     const kept = oldFiles === null ? "it had no files" : `its old files are in ${oldFiles}`;

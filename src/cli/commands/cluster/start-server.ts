@@ -1,7 +1,7 @@
 import { clientCommand } from "../../shared/client-command.ts";
 import { MEMBER } from "../../shared/options.ts";
 import { done } from "../../shared/result.ts";
-import { serverOf } from "../../shared/named-member.ts";
+import { resolveServerId } from "../../shared/named-member.ts";
 
 export const startServerCommand = clientCommand({
   name: "start-server",
@@ -13,7 +13,7 @@ export const startServerCommand = clientCommand({
   timeoutSeconds: 20,
   examples: ["start-server 2"],
   async run({ id: given, frontend }) {
-    const id = await serverOf(frontend, given);
+    const id = await resolveServerId(frontend, given);
     await frontend.call("StartServer", { arg: id });
     return done(`server ${id} is running`, { ok: true, id });
   },

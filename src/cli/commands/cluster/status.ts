@@ -12,7 +12,7 @@ import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
 import { archivesOf, archiveText, gapNotes } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
-import { standbyNotes } from "../../../health/standby.ts";
+import { standbySummaryLines } from "../../../health/standby.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
@@ -52,7 +52,7 @@ export const statusCommand = clientCommand({
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
-      ...standbyNotes(members).map((note) => printable(note)),
+      ...standbySummaryLines(members).map((note) => printable(note)),
       ...(backupLagMs === null ? [] : [backupLines(members)]),
       ...gapNotes(members).map((note) => `note: ${printable(note)}`),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),

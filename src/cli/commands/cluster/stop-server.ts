@@ -2,7 +2,7 @@ import { clientCommand } from "../../shared/client-command.ts";
 import { flag } from "../../shared/command.ts";
 import { MEMBER } from "../../shared/options.ts";
 import { done } from "../../shared/result.ts";
-import { serverOf } from "../../shared/named-member.ts";
+import { resolveServerId } from "../../shared/named-member.ts";
 
 export const stopServerCommand = clientCommand({
   name: "stop-server",
@@ -14,7 +14,7 @@ export const stopServerCommand = clientCommand({
   timeoutSeconds: 20,
   examples: ["stop-server 2", "stop-server 0 --kill"],
   async run({ id: given, kill, frontend }) {
-    const id = await serverOf(frontend, given);
+    const id = await resolveServerId(frontend, given);
     await frontend.call("StopServer", { id, kill });
     return done(`server ${id} is stopped`, { ok: true, id });
   },

@@ -19,17 +19,22 @@ interface Connection {
   readonly tlsFiles: TlsFiles | null;
 }
 
-export interface Survey {
+export interface EndpointSurvey {
   /** The status of the cluster with the most running members, and when it arrived. */
   readonly main: ServedCluster & { readonly arrivedMs: number };
   /** The answers of other clusters. */
-  readonly strangers: readonly ServedCluster[];
+  readonly otherClusters: readonly ServedCluster[];
   readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
 }
 
 /** Rejects with the RaftKvError of the first address if none serves a cluster. */
-export async function survey({ addresses, timeout, dialer, tlsFiles }: Connection): Promise<Survey> {
+export async function surveyEndpoints({
+  addresses,
+  timeout,
+  dialer,
+  tlsFiles,
+}: Connection): Promise<EndpointSurvey> {
   const outcomes = await askAll(addresses, async (address) => {
     const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, FURTHER_ADDRESS_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
@@ -41,13 +46,13 @@ export async function survey({ addresses, timeout, dialer, tlsFiles }: Connectio
   });
   const answers = outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
   const [main] = answers.toSorted(
-    (a, b) => runningOf(b) - runningOf(a) || b.members.length - a.members.length,
+    (a, b) => reachableCount(b) - reachableCount(a) || b.members.length - a.members.length,
   );
   if (main === undefined) throw outcomes[0]?.answer;
   return {
     // Use the first address's view of that cluster: a healthier view would hide that this address is partitioned.
     main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
-    strangers: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
+    otherClusters: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
     frontendProblems: answers.flatMap(({ problems }) => problems),
     notes: outcomes
       .filter(({ answer }) => answer instanceof RaftKvError)
@@ -55,6 +60,6 @@ export async function survey({ addresses, timeout, dialer, tlsFiles }: Connectio
   };
 }
 
-function runningOf({ members }: ServedCluster): number {
+function reachableCount({ members }: ServedCluster): number {
   return members.filter(({ reachable }) => reachable).length;
 }

@@ -1,6 +1,6 @@
 /** What `raftkv top` prints. */
 import type { ClientLoad, LoadFigures, MemberLoad, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
-import { formatTime } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
 import { printable } from "../../../base/observability/printable.ts";
 
@@ -26,19 +26,19 @@ interface Column {
 const rate =
   (field: Exclude<keyof LoadFigures, "isEstimate">, unit = ""): Column["text"] =>
   (load, { windowMs }) =>
-    `${short((1000 * load[field]) / windowMs)}${unit}`;
+    `${compactNumber((1000 * load[field]) / windowMs)}${unit}`;
 
 const COLUMNS: readonly Column[] = [
-  { heading: "LOAD", rank: 0, text: share },
+  { heading: "LOAD", rank: 0, text: loadShareText },
   { heading: "CALLS", rank: 1, text: rate("calls") },
   { heading: "WRITES", rank: 3, text: rate("writes") },
   { heading: "EVENTS", rank: 9, text: rate("events") },
   { heading: "IN", rank: 5, text: rate("bytesIn", "B") },
   { heading: "OUT", rank: 4, text: rate("bytesOut", "B") },
-  { heading: "TIME", rank: 7, text: ({ timeUs }, { windowMs }) => time(timeUs / windowMs) },
+  { heading: "TIME", rank: 7, text: ({ timeUs }, { windowMs }) => durationText(timeUs / windowMs) },
   { heading: "ERRORS", rank: 2, text: rate("errors") },
-  { heading: "WATCHES", rank: 8, text: ({ watches }) => short(watches) },
-  { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => short(laggingWatches) },
+  { heading: "WATCHES", rank: 8, text: ({ watches }) => compactNumber(watches) },
+  { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
 /** Columns are dropped until names and examples get these widths. */
@@ -56,12 +56,12 @@ export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): 
   const head = [
     ...(reply.atMs === undefined
       ? []
-      : [`The minute from ${formatTime(reply.atMs, zone).replace(".000", "")}`]),
+      : [`The minute from ${formatZonedTime(reply.atMs, zone).replace(".000", "")}`]),
     `${members.length - missing.length} of ${members.length} members, per second over ${(windowMs / 1000).toFixed(1)} s` +
       (hasEstimates ? ", ~ marks estimates" : ""),
     ...missing.map((member) => printable(`missing: ${memberName(member)}: ${member.error}`)),
     ...partial.map((member) =>
-      printable(`partial: ${memberName(member)} has recorded ${time(member.windowMs ?? 0)}`),
+      printable(`partial: ${memberName(member)} has recorded ${durationText(member.windowMs ?? 0)}`),
     ),
   ];
   // The host table would repeat the client table unless a host has several connections.
@@ -76,7 +76,7 @@ export function topText(reply: TopReply, screen: Screen, zone: string = "UTC"): 
   ];
   return [...head, ...tableLines(tables, reply, screen.columns)]
     .slice(0, screen.rows)
-    .map((line) => fitted(line, screen.columns))
+    .map((line) => truncateToWidth(line, screen.columns))
     .join("\n");
 }
 
@@ -96,19 +96,22 @@ function tableLines(
     column,
     width: 2 + Math.max(column.heading.length, ...all.map(({ load }) => column.text(load, reply).length)),
   }));
-  const room = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
+  const freeWidth = (): number => width - columns.reduce((sum, each) => sum + each.width, 0);
   const leastWidth = Math.min(longest, NAME_WIDTH);
   const isZero = ({ text }: Column): number =>
     Number(all.every(({ load }) => !/[1-9]/.test(text(load, reply))));
   for (const dropped of COLUMNS.slice(1).toSorted((a, b) => isZero(b) - isZero(a) || b.rank - a.rank)) {
-    if (room() >= leastWidth + (columns.length > MAIN_COLUMNS ? EXAMPLE_WIDTH : 0)) break;
+    if (freeWidth() >= leastWidth + (columns.length > MAIN_COLUMNS ? EXAMPLE_WIDTH : 0)) break;
     columns = columns.filter(({ column }) => column !== dropped);
   }
-  const nameWidth = Math.max(1, Math.min(longest, room(), Math.max(leastWidth, room() - EXAMPLE_WIDTH)));
+  const nameWidth = Math.max(
+    1,
+    Math.min(longest, freeWidth(), Math.max(leastWidth, freeWidth() - EXAMPLE_WIDTH)),
+  );
   const line = (name: string, text: (column: Column) => string, example = ""): string => {
-    const cut = fitted(name, nameWidth);
+    const cut = truncateToWidth(name, nameWidth);
     const cells = columns.map((each) => text(each.column).padStart(each.width)).join("");
-    const last = room() - nameWidth >= 10 ? `  ${example}` : "";
+    const last = freeWidth() - nameWidth >= 10 ? `  ${example}` : "";
     return `${cut}${" ".repeat(nameWidth - Bun.stringWidth(cut))}${cells}${last}`.trimEnd();
   };
   return tables.flatMap(([heading, rows]) => [
@@ -163,25 +166,25 @@ export function topJson({ atMs, windowMs, total, clients, hosts, prefixes, membe
   };
 }
 
-function share({ cost, isEstimate }: LoadFigures, { total }: TopReply): string {
+function loadShareText({ cost, isEstimate }: LoadFigures, { total }: TopReply): string {
   const percent = total.cost === 0 ? 0 : (100 * cost) / total.cost;
   return `${isEstimate ? "~" : ""}${percent.toFixed(percent < 9.95 ? 1 : 0)}%`;
 }
 
 /** Returns at most three digits, and a letter for thousands. */
-function short(value: number): string {
+function compactNumber(value: number): string {
   const power = Math.max(0, Math.min(4, Math.floor(Math.log10(value / 0.9995) / 3)));
   const scaled = value / 1000 ** power;
   const digits = Number(scaled.toFixed(scaled < 10 ? 1 : 0));
   return `${digits === 0 && value > 0 ? "<0.1" : digits}${["", "k", "M", "G", "T"][power]}`;
 }
 
-function time(ms: number): string {
-  return ms < 999.5 ? `${short(ms)}ms` : `${short(ms / 1000)}s`;
+function durationText(ms: number): string {
+  return ms < 999.5 ? `${compactNumber(ms)}ms` : `${compactNumber(ms / 1000)}s`;
 }
 
 /** Cuts a text to a width on the screen, where some characters take two places. */
-function fitted(text: string, width: number): string {
+function truncateToWidth(text: string, width: number): string {
   if (Bun.stringWidth(text) <= width) return text;
   let cut = "";
   for (const character of text) {

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
@@ -47,7 +47,7 @@ export const topCommand = clientCommand({
         const rpc = nativeRpc("Load", "Top");
         return await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs });
       } catch (error) {
-        throw isUnknownCall(error) ? tooOld(address, "its load") : error;
+        throw isUnimplemented(error) ? tooOld(address, "its load") : error;
       }
     };
     if (once || at !== null) {

@@ -4,7 +4,7 @@ import { decodeText } from "../../../base/text.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
-import { detailsOf, givenMember, serverOf } from "../../shared/named-member.ts";
+import { detailsOf, memberSelector, resolveServerId } from "../../shared/named-member.ts";
 
 export const transferLeadershipCommand = clientCommand({
   name: "transfer-leadership",
@@ -15,14 +15,14 @@ export const transferLeadershipCommand = clientCommand({
   options: {
     to: option(
       "ID",
-      givenMember,
+      memberSelector,
       "The new leader: its id, name or id of etcdctl. If not given, the server with the most complete log",
     ),
   },
   timeoutSeconds: 10,
   examples: ["transfer-leadership", "transfer-leadership --to 2"],
   async run({ to: given, frontend }) {
-    const to = given === null ? null : await serverOf(frontend, given);
+    const to = given === null ? null : await resolveServerId(frontend, given);
     const { value } = await frontend.call("TransferLeadership", to === null ? {} : { to });
     const leaderId = serverId.read(decodeText(value) ?? "");
     const leader = leaderId === null ? "another server" : `server ${leaderId}`;

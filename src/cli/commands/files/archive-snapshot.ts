@@ -1,15 +1,15 @@
 import { crc32 } from "node:zlib";
 import { printable } from "../../../base/observability/printable.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
-import { markText } from "../../../backup/archive/coverage-text.ts";
+import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
-import { commandReading } from "../../shared/archive/restore-options.ts";
-import { LiveLine } from "../../shared/live-line.ts";
-import type { Done } from "../../shared/result.ts";
+import { commandReadContext } from "../../shared/archive/restore-options.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
+import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
 /** Runs `snapshot save --from`. The file has etcd's format, which RaftKV restores, too. Rejects as openArchivedState and writeBackup. */
@@ -18,9 +18,9 @@ export async function saveArchivedState(
   { open, clusterId: chosen, point }: ArchiveSource,
   file: string,
   signal: AbortSignal,
-): Promise<Done> {
-  using line = new LiveLine();
-  const reading = { ...commandReading(line, signal), store: await open(signal) };
+): Promise<FinishedResult> {
+  using line = new ProgressLine();
+  const reading = { ...commandReadContext(line, signal), store: await open(signal) };
   await using archived = await openArchivedState(reading, chosen, point);
   const { header, machine, mark } = archived.replay;
   let [bytes, checksum] = [0, 0];
@@ -41,7 +41,7 @@ export async function saveArchivedState(
     ...(await writeBackup(fs, file, chunks())),
   ];
   const { clusterId, position } = header;
-  const text = `saved cluster ${clusterId} at ${markText(mark)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
+  const text = `saved cluster ${clusterId} at ${archivePositionText(mark)} to ${outputName(file)} in etcd's format, ${bytes} bytes`;
   const json = {
     ok: true,
     file,

@@ -4,7 +4,7 @@ import { openDirectoryBackup } from "../../../engine/storage/snapshot/directory-
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { findSurvivor } from "../../../engine/storage/recovery/stopped-server.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
-import type { Done } from "../../shared/result.ts";
+import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 
 /** Runs `snapshot save --data-dir`. Rejects as findSurvivor, openDirectoryBackup and writeBackup. */
@@ -13,7 +13,7 @@ export async function saveDirectory(
   directory: string,
   file: string,
   signal: AbortSignal,
-): Promise<Done> {
+): Promise<FinishedResult> {
   const { id: serverId, unreadable } = await findSurvivor(fs, directory);
   await using backup = await openDirectoryBackup(fs, directory, serverId);
   let [bytes, checksum] = [0, 0];

@@ -10,9 +10,9 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
-import { showingBytes } from "../../shared/live-line.ts";
+import { withByteProgress } from "../../shared/live-line.ts";
 import { filePath, utf8Text } from "../../shared/values.ts";
-import { openReading, READING_OPTIONS } from "../keys/past-options.ts";
+import { openReadTarget, READING_OPTIONS } from "../keys/past-options.ts";
 
 export const exportCommand = clientCommand({
   name: "export",
@@ -43,7 +43,7 @@ export const exportCommand = clientCommand({
       const { file, prefix, base64, address, timeout, dialer } = values;
       const range = keysWithPrefix(argumentBytes(prefix ?? "", base64).toString("latin1"));
       await using cleanup = new AsyncDisposableStack();
-      const { past, revision, fields } = await openReading(values, cleanup, signal);
+      const { past, revision, fields } = await openReadTarget(values, cleanup, signal);
       if (revision !== null) {
         let entries = 0;
         const lines = pastLines(past, range, revision, signal, () => (entries += 1));
@@ -58,7 +58,7 @@ export const exportCommand = clientCommand({
       let entries = 0;
       const directory = isStdout(file) ? spoolDirectory() : dirname(file);
       const lines = exportLines(
-        showingBytes(snapshot.chunks(signal), totalBytes),
+        withByteProgress(snapshot.chunks(signal), totalBytes),
         directory,
         () => (entries += 1),
         range,

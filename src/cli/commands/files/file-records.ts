@@ -4,7 +4,7 @@ import { COMMIT_HINT, STOP_MARK } from "../../../engine/storage/log/commit-files
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { HIDDEN } from "../../../backup/inspection.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
-import { corrupted } from "../../../engine/storage/refusal.ts";
+import { corruptFileError } from "../../../engine/storage/refusal.ts";
 import {
   CLAIMED_MARK,
   OTHER_HISTORY_MARK,
@@ -18,11 +18,11 @@ import {
   PEER_HINT,
   SERIES_FILE,
 } from "../../../engine/storage/server-files.ts";
-import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { readFileInChunks, readLinesWithOffsets } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { segmentRecords, stampsIn } from "./segment-records.ts";
-import { readNamed } from "../../../engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
 
 const TEXT_FILES = new Set([
   COMMIT_HINT,
@@ -51,9 +51,9 @@ export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object>
 
 /** Yields the lines of a file of text records, such as a checkpoint. */
 export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator<object> {
-  for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
+  for await (const { offset, line } of readLinesWithOffsets(path, readFileInChunks(fs, path))) {
     const json = decodeTextRecord(line, 0, line.length - 1);
-    if (json === null) throw corrupted(path, offset, "this line is damaged");
+    if (json === null) throw corruptFileError(path, offset, "this line is damaged");
     const record: Record<string, unknown> = JSON.parse(json);
     // A users file stores snapshot sections as [name, values] pairs.
     const isUsersFile = "clusterId" in record && Array.isArray(record["users"]);
@@ -80,14 +80,14 @@ function withoutSecrets([name, values]: Section): Section {
 }
 
 async function* jsonFile(fs: FileSystem, path: string): AsyncGenerator<object> {
-  const bytes = await readNamed(fs, path);
+  const bytes = await readRequiredFile(fs, path);
   if (basename(path) !== "cluster.json" && decodeFormat1State(path, bytes) === null)
     decodeStateFile(path, bytes);
   let content: object;
   try {
     content = JSON.parse(bytes.toString());
   } catch {
-    throw corrupted(path, null, "this is not JSON");
+    throw corruptFileError(path, null, "this is not JSON");
   }
   yield content;
 }

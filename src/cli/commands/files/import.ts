@@ -4,7 +4,7 @@ import { readImportFile } from "../../../backup/import-file.ts";
 import { LineError } from "../../../backup/records.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
-import { LiveLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
 import { filePath } from "../../shared/values.ts";
 
 export const importCommand = clientCommand({
@@ -20,7 +20,7 @@ export const importCommand = clientCommand({
   timeoutSeconds: 30,
   examples: ["import data.jsonl"],
   async run({ file, timeout, etcd, frontend }) {
-    using progress = new LiveLine();
+    using progress = new ProgressLine();
     const startMs = performance.now();
     let lines = 0;
     const chunks = file === "-" ? Bun.stdin.stream() : Bun.file(file).stream();

@@ -5,7 +5,7 @@ import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
 import {
   checkpointBeside,
-  faultOf,
+  fileFaultOf,
   inspectCheckpoint,
   inspectLog,
   inspectSegments,
@@ -13,7 +13,7 @@ import {
   type Checkpoint,
   type LogInspection,
 } from "../../../backup/inspection.ts";
-import type { Fault, FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
+import type { FileFault, FileContent, ServerInspection, StartOutcome } from "../../../backup/inspection.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -24,7 +24,7 @@ import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
 import { inputFile } from "../../../backup/backup-input.ts";
 import { argument, command } from "../../shared/command.ts";
-import type { Done } from "../../shared/result.ts";
+import type { FinishedResult } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printAll, printData } from "../../shared/terminal.ts";
 import { filePath } from "../../shared/values.ts";
@@ -63,7 +63,7 @@ export const inspectCommand = command({
       return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
-    if (content === null) await refuseUnnamed(fs, path);
+    if (content === null) await refuseOrphanCheckpoint(fs, path);
     const text =
       content === null
         ? faultLine(defined(damage, `${path} has neither content nor damage`))
@@ -78,7 +78,7 @@ export const inspectCommand = command({
  * Throws for a checkpoint that no state file names. Its segments are unknown, so it would be misreported as a truncated
  * backup.
  */
-async function refuseUnnamed(fs: FileSystem, path: string): Promise<void> {
+async function refuseOrphanCheckpoint(fs: FileSystem, path: string): Promise<void> {
   const directory = dirname(resolve(path));
   if (snapshotIndexOf(basename(path)) === null || stateFileServer(`${basename(directory)}.json`) === null)
     return;
@@ -89,7 +89,7 @@ async function refuseUnnamed(fs: FileSystem, path: string): Promise<void> {
   );
 }
 
-async function printLog(log: LogInspection, asJson: boolean): Promise<Done> {
+async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedResult> {
   await printAll(logParts(log, asJson), printData);
   return damageResult(log.damage);
 }
@@ -103,13 +103,13 @@ function* logParts({ entries, damage }: LogInspection, asJson: boolean): Generat
 }
 
 /** Prints each record on a line as it is read. With --json, damage is reported in a final line. */
-async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<Done> {
-  const damage = await printAll(jsonLines(records), printData).then(() => null, faultOf);
+async function printRecords(records: AsyncIterable<object>, asJson: boolean): Promise<FinishedResult> {
+  const damage = await printAll(jsonLines(records), printData).then(() => null, fileFaultOf);
   if (asJson && damage !== null) await printData(`${exactJson({ damage })}\n`);
   return damageResult(damage);
 }
 
-function damageResult(damage: Fault | null): Done {
+function damageResult(damage: FileFault | null): FinishedResult {
   const stderr = damage === null ? null : faultLine(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
 }
@@ -119,7 +119,7 @@ async function* jsonLines(records: AsyncIterable<object>): AsyncGenerator<string
 }
 
 /** The lines of a checkpoint go to stdout, and the verdict on it and its segments to stderr. */
-async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<Done> {
+async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FinishedResult> {
   const { path, content, damage: own } = await inspectCheckpoint(fs, checkpoint);
   const damage =
     own ?? (await inspectSegments(fs, checkpoint)).find((file) => file.damage !== null)?.damage ?? null;
@@ -141,11 +141,11 @@ function exactJson(value: object): string {
   return JSON.stringify(value, (_, field: unknown) => (typeof field === "bigint" ? `${field}` : field));
 }
 
-function faultLine({ code, message }: Fault): string {
+function faultLine({ code, message }: FileFault): string {
   return `${code}: ${message}`;
 }
 
-function verdict(isSound: boolean, stdout: string, json: object): Done {
+function verdict(isSound: boolean, stdout: string, json: object): FinishedResult {
   return { kind: "done", exitCode: isSound ? 0 : 1, output: { stdout, stderr: null, json } };
 }
 

@@ -2,13 +2,13 @@
 import { randomUUID } from "node:crypto";
 import { Authenticator } from "../../../auth/identity.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
-import { markText } from "../../../backup/archive/coverage-text.ts";
+import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { configureLogging, createLogger, type Logger } from "../../../base/observability/logger.ts";
 import { NO_CLUSTER, parseOrder } from "../../../server/lifecycle/model/order.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
@@ -80,13 +80,13 @@ async function* snapshotOf(
   if (archive === null) {
     const fs = new OsFileSystem();
     if (!fs.exists(source)) throw new RaftKvError("io", `${source} does not exist`);
-    return yield* chunksOf(fs, source);
+    return yield* readFileInChunks(fs, source);
   }
   const reading = { directory: spoolDirectory(), store: await archive.open() };
   await using archived = await openArchivedState(reading, archive.clusterId ?? replaced, archive.point);
   const { header, machine, mark } = archived.replay;
   for (const warning of archived.warnings) log.warn(warning);
-  log.info(`sending cluster ${header.clusterId} at ${markText(mark)}`, { keys: machine.size });
+  log.info(`sending cluster ${header.clusterId} at ${archivePositionText(mark)}`, { keys: machine.size });
   for (const chunk of etcdSnapshot(header, machine.freezeWithHistory()))
     if (chunk !== null) yield chunk.bytes;
 }

@@ -17,7 +17,7 @@ import { initialConfiguration } from "../../../engine/raft/configuration.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
@@ -38,7 +38,7 @@ export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warni
  * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
  * `bump` is for a file: see bumpRevision.
  */
-export async function restoreCluster(
+export async function restoreClusterFiles(
   fs: FileSystem,
   source: string | (() => Promise<RestoreSource>),
   stateDir: string,
@@ -89,7 +89,7 @@ async function createCluster(
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
   const cluster = { clusterId, members, longIds: NEW_LONG_IDS };
-  const beginning = restoredBeginning(backup, cluster);
+  const beginning = restoredInitialState(backup, cluster);
   const { auth } = beginning.snapshot.state;
   try {
     await writeClusterRecord(fs, stateDir, { state: "starting", clusterId, members });

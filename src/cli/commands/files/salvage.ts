@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path";
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
@@ -16,8 +16,8 @@ import { inChunks } from "../../../backup/text-chunks.ts";
 import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePath } from "../../shared/values.ts";
-import { readNamed, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
-import { corrupted } from "../../../engine/storage/refusal.ts";
+import { readRequiredFile, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
+import { corruptFileError } from "../../../engine/storage/refusal.ts";
 
 export const salvageCommand = command({
   name: "salvage",
@@ -76,10 +76,10 @@ export const salvageCommand = command({
 /** Reads the state file, falling back to its copy if it is damaged or missing. */
 async function readState(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
   try {
-    if (!fs.exists(path)) throw corrupted(path, null, "there is no such file, and no copy of it");
-    return decodeStateFile(path, await readNamed(fs, path));
+    if (!fs.exists(path)) throw corruptFileError(path, null, "there is no such file, and no copy of it");
+    return decodeStateFile(path, await readRequiredFile(fs, path));
   } catch (error) {
-    const copy = isDamage(error) ? await readStateCopy(fs, directory) : null;
+    const copy = isCorruptionError(error) ? await readStateCopy(fs, directory) : null;
     if (copy === null) throw error;
     return copy;
   }
@@ -102,7 +102,7 @@ async function replay(
       ? `the log has lost its end: it was synced up to entry ${synced}`
       : null;
   } catch (error) {
-    if (!isDamage(error)) throw error;
+    if (!isCorruptionError(error)) throw error;
     return error.message;
   }
 }

@@ -6,11 +6,11 @@ import { parseStamp } from "../../../engine/kv/history/author.ts";
 import { StampBlock } from "../../../engine/kv/store/stamp-block.ts";
 import { isStampRecord } from "../../../engine/kv/store/stamps.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isDeadRecord, keyRecords, type KeyRecord } from "../../../backup/key-records.ts";
+import { isDeadRecord, keyRecords, type StreamedKeyRecord } from "../../../backup/key-records.ts";
 import { checkpointBeside } from "../../../backup/inspection.ts";
-import { corrupted } from "../../../engine/storage/refusal.ts";
+import { corruptFileError } from "../../../engine/storage/refusal.ts";
 import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
-import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { readFileInChunks } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 
 /** Caps a key or value length, so that a damaged length cannot exhaust memory. No request is this large. */
@@ -60,7 +60,7 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
     const keys = await openPart(fs, keysPath, info.keys.size);
     await verifyPart(keys, info.keys).finally(() => keys.file.close());
   }
-  if (damagedAt !== null) throw corrupted(path, damagedAt, "a value is damaged");
+  if (damagedAt !== null) throw corruptFileError(path, damagedAt, "a value is damaged");
 }
 
 /** Returns the times and authors in an encoded block. Throws RaftKvError if it is malformed. */
@@ -70,6 +70,6 @@ export function stampsIn(block: Buffer): readonly object[] {
     .map(([revision, stamp]) => Object.assign({ revision }, parseStamp(stamp)));
 }
 
-async function* eachRecord(fs: FileSystem, path: string): AsyncGenerator<KeyRecord> {
-  for await (const records of keyRecords(path, chunksOf(fs, path), MAX_FIELD_BYTES)) yield* records;
+async function* eachRecord(fs: FileSystem, path: string): AsyncGenerator<StreamedKeyRecord> {
+  for await (const records of keyRecords(path, readFileInChunks(fs, path), MAX_FIELD_BYTES)) yield* records;
 }

@@ -4,29 +4,29 @@ import { inputFile } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
 import { dirname, resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
-import { markText } from "../../../backup/archive/coverage-text.ts";
+import { archivePositionText } from "../../../backup/archive/coverage-text.ts";
 import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
-import { archiveLocation, givenS3Flag } from "../../shared/archive/archive-options.ts";
+import { archiveLocationReader, givenS3Flag } from "../../shared/archive/archive-options.ts";
 import {
   archiveSourceOf,
-  commandReading,
+  commandReadContext,
   RESTORE_OPTIONS,
   restoredArchiveOf,
 } from "../../shared/archive/restore-options.ts";
 import { saveArchivedState } from "./archive-snapshot.ts";
 import { saveDirectory } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
-import { restoreCluster } from "./restore.ts";
+import { restoreClusterFiles } from "./restore.ts";
 import { RESTORE_TO_OPTIONS, restoreTo } from "./restore-to.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import { countKeys, openPresentKeys } from "../../../backup/present-keys.ts";
+import { countPresentKeys, openPresentKeys } from "../../../backup/present-keys.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
+import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, command, option, optionalArgument } from "../../shared/command.ts";
-import { LiveLine, showingBytes } from "../../shared/live-line.ts";
+import { ProgressLine, withByteProgress } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import { directoryPath, filePath } from "../../shared/values.ts";
@@ -47,7 +47,7 @@ export const snapshotSaveCommand = clientCommand({
     ),
     from: option(
       "ARCHIVE",
-      archiveLocation,
+      archiveLocationReader,
       "Call no server. Write a state of this archive, in the format of etcd",
     ),
     ...RESTORE_OPTIONS,
@@ -82,7 +82,7 @@ export const snapshotSaveCommand = clientCommand({
       const fileWarnings = await writeBackup(
         new OsFileSystem(),
         file,
-        showingBytes(snapshot.chunks(signal), totalBytes),
+        withByteProgress(snapshot.chunks(signal), totalBytes),
       );
       const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
       // Counting the keys sorts them, so only --json does it.
@@ -98,7 +98,7 @@ export const snapshotSaveCommand = clientCommand({
         checksum,
         ...(isConfirmed ? { leaderId: serverId } : { leaderId: null, serverId }),
         clusterId: saved?.content.clusterId,
-        keys: saved === null ? undefined : await countKeys(saved),
+        keys: saved === null ? undefined : await countPresentKeys(saved),
       };
       const warnings = [...(isConfirmed ? [] : [warning]), ...fileWarnings];
       return { kind: "done", exitCode: 0, output: backupOutput(file, text, warnings, fields) };
@@ -145,15 +145,15 @@ export const snapshotRestoreCommand = command({
       throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
     const archive = restoredArchiveOf(file, flags, "an archive");
     await using input = await inputFile(file);
-    using line = new LiveLine();
+    using line = new ProgressLine();
     const fs = new OsFileSystem();
     const open = (): Promise<RestoreSource> =>
       archive === null
         ? openSnapshotSource(fs, input.path, bump, (step, bytes, totalBytes) =>
             line.show(`${step}: ${Math.floor((100 * bytes) / totalBytes)} %`),
           )
-        : openArchiveSource(archive, bump, commandReading(line));
-    const { clusterId, position, keys, revision, archived, ...restored } = await restoreCluster(
+        : openArchiveSource(archive, bump, commandReadContext(line));
+    const { clusterId, position, keys, revision, archived, ...restored } = await restoreClusterFiles(
       fs,
       open,
       directory,
@@ -163,9 +163,9 @@ export const snapshotRestoreCommand = command({
     const isDefault = resolve(directory) === resolve(SETTINGS.Servers.persistent_state_path.default);
     const setting = isDefault ? "" : "name it as persistent_state_path in config.ini, and ";
     const origin =
-      archived === null ? "" : `restored cluster ${archived.clusterId} at ${markText(archived)}\n`;
+      archived === null ? "" : `restored cluster ${archived.clusterId} at ${archivePositionText(archived)}\n`;
     const text = `${origin}created a cluster of ${servers} with ${keys} keys in ${directory}: ${setting}start it with raftkv --start ${servers}`;
-    const warnings = [...restored.warnings, ...(bump === 0 ? [UNBUMPED_RISK] : [])];
+    const warnings = [...restored.warnings, ...(bump === 0 ? [REVISION_ROLLBACK_WARNING] : [])];
     const warning = warnings.join("; ") || null;
     const json = {
       ok: true,

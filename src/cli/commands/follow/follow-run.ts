@@ -5,7 +5,7 @@ import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { retention } from "../../shared/values.ts";
 import { COPY_OPTIONS, followParts, SOURCE } from "./sides.ts";
-import { Agent } from "../../../standby/agent.ts";
+import { StandbyAgent } from "../../../standby/agent.ts";
 import { reload } from "../../../standby/loading.ts";
 import { done } from "../../shared/result.ts";
 
@@ -56,7 +56,7 @@ export const followRunCommand = command({
         revision,
       });
     }
-    const agent = new Agent(parts);
+    const agent = new StandbyAgent(parts);
     // Connect before the service starts, so that a refusal fails the command instead of only being logged.
     await agent.begin();
     return {

@@ -1,5 +1,5 @@
 import { printable } from "../../../base/observability/printable.ts";
-import { timeText } from "../../../backup/archive/coverage-text.ts";
+import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import { phaseOf } from "../../../health/standby-phase.ts";
 import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
@@ -35,7 +35,7 @@ export const followStatusCommand = command({
   async run(values) {
     const side = await standbySide(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, patienceMs: values.timeout });
-    const state = await standby.require();
+    const state = await standby.requireState();
     const source = state.isOpen ? await formerSourceReport(state, side) : { problems: [], notes: [] };
     const { notes } = source;
     const problems = [...source.problems, ...standbyProblems(state).map(({ text }) => text)];
@@ -57,7 +57,7 @@ function linesOf(state: StandbyState): readonly string[] {
     `phase:         ${phaseOf(state).name}`,
     `revision:      ${revision}; the source was last seen at ${sourceRevision}`,
     `lag:           ${lagMs === null ? "unknown" : `${(lagMs / 1000).toFixed(2)} s`}`,
-    `proven equal:  ${equalMs === 0 ? "not yet" : `${timeText(equalMs)}, at revision ${equalRevision}`}`,
+    `proven equal:  ${equalMs === 0 ? "not yet" : `${isoTimeText(equalMs)}, at revision ${equalRevision}`}`,
     `loads:         ${loads}${loads === 0 ? "" : `; the last because ${loadReason}`}`,
     `asked for:     ${cost ? costText(cost) : "not counted: the agent or this member runs release 0.4"}`,
   ];
@@ -77,7 +77,7 @@ function jsonOf(state: StandbyState): object {
     sourceRevision,
     lagMs: isOpen ? null : lagMsOf(state),
     equalRevision,
-    equalAt: equalMs === 0 ? null : timeText(equalMs),
+    equalAt: equalMs === 0 ? null : isoTimeText(equalMs),
     loads,
     loadReason,
     cost: cost && {

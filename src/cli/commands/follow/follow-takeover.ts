@@ -4,19 +4,19 @@ import { connectSource } from "../../../standby/source.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { abortTakeover, planWithLostSource } from "../../../standby/takeover/exits.ts";
 import {
-  alarmsOf,
-  fenceOf,
+  corruptAlarmIds,
+  fenceIdOf,
   hasOnlyFence,
   isFence,
   setFence,
-  FENCE_IS_OFF,
+  FENCE_INEFFECTIVE_MESSAGE,
   refusesWrites,
 } from "../../../standby/rpc/fence.ts";
-import { asksForLogin, refusal, requireRoot } from "../../../standby/rpc/calls.ts";
-import type { Link, Side } from "../../../standby/rpc/link.ts";
+import { probeAuthEnabled, followRefusal, requireRoot } from "../../../standby/rpc/calls.ts";
+import type { ClusterLink, ClusterAccess } from "../../../standby/rpc/link.ts";
 import { advertisedAddresses } from "../../../standby/members.ts";
 import { hasUnsafeFence } from "../../../standby/users.ts";
-import { UNCHECKED_RIGHTS, type Plan } from "../../../standby/takeover/plan.ts";
+import { UNSAFE_FENCE_WARNING, type TakeoverPlan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
@@ -27,7 +27,7 @@ import { freeText } from "../../shared/values.ts";
 import { COPY_OPTIONS, followParts, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
 
 const YES = flag("Go on without asking");
-const OWN_FENCE = fenceOf("");
+const OWN_FENCE = fenceIdOf("");
 
 export const followTakeoverCommand = command({
   name: "follow takeover",
@@ -88,54 +88,54 @@ export const followFenceCommand = command({
     const side = await sourceSide(values);
     const source = await connectSource(side, systemClock);
     await requireRoot(source);
-    return jobOf(await (values.abort ? planLifting : planFence)(side, source), values.yes);
+    return jobOf(await (values.abort ? planUnfence : planFence)(side, source), values.yes);
   },
 });
 
-async function planFence(side: Side, source: Link): Promise<Plan> {
+async function planFence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
   await hasOnlyFence(source, OWN_FENCE);
   const members = (await advertisedAddresses(source)).join() || "MEMBER";
   const lines = [
     `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
     `It will fail /health, so a load balancer may drop it. Then call its members: "raftkv follow fence ${members} --abort".`,
   ];
-  if ((await hasUnsafeFence(side, source)) && (await asksForLogin(source)))
+  if ((await hasUnsafeFence(side, source)) && (await probeAuthEnabled(source)))
     lines.push(
-      `${UNCHECKED_RIGHTS} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
+      `${UNSAFE_FENCE_WARNING} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
     );
   const run = async (): Promise<string> => {
     await setFence(source, OWN_FENCE, true);
     if (await refusesWrites(source)) return "The source is fenced.";
-    throw refusal(FENCE_IS_OFF);
+    throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
   };
   return { lines, run };
 }
 
-async function planLifting(side: Side, source: Link): Promise<Plan> {
-  const fences = (await alarmsOf(source)).filter(isFence);
+async function planUnfence(side: ClusterAccess, source: ClusterLink): Promise<TakeoverPlan> {
+  const fences = (await corruptAlarmIds(source)).filter(isFence);
   const risk =
     "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
   // Warn even if authentication is off, because a client may have disabled it while the source was fenced.
   const warning = (await hasUnsafeFence(side, source))
-    ? ` ${UNCHECKED_RIGHTS} If it had users, check them now.`
+    ? ` ${UNSAFE_FENCE_WARNING} If it had users, check them now.`
     : "";
   const run = async (): Promise<string> => {
     for (const fence of fences) await setFence(source, fence, false);
-    if ((await alarmsOf(source)).length > 0)
-      throw refusal("the source still has an alarm CORRUPT, and refuses writes");
+    if ((await corruptAlarmIds(source)).length > 0)
+      throw followRefusal("the source still has an alarm CORRUPT, and refuses writes");
     return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
   };
   return { lines: fences.some((fence) => fence !== OWN_FENCE) ? [risk] : [], run };
 }
 
-function jobOf(plan: Plan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
+function jobOf(plan: TakeoverPlan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
   return {
     kind: "job",
     async run(signal) {
       signal.addEventListener("abort", interrupt);
       for (const line of plan.lines) await printRemark(line);
       if (!isAgreed && plan.lines.length > 0) {
-        if (!process.stdin.isTTY) throw refusal("nothing was changed: go on with --yes");
+        if (!process.stdin.isTTY) throw followRefusal("nothing was changed: go on with --yes");
         await askAtTerminal("Go on?", signal);
       }
       const ask = (question: string): Promise<boolean> =>

@@ -2,13 +2,13 @@
 import { PLAIN_DIALER } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import type { StandbyState } from "../../../net/wire/wire.ts";
-import type { Side } from "../../../standby/rpc/link.ts";
+import type { ClusterAccess } from "../../../standby/rpc/link.ts";
 import { storedNotesOf } from "../../../standby/notes.ts";
-import { answererAt } from "../../../standby/members.ts";
+import { identifyServerAt } from "../../../standby/members.ts";
 import { runningSourceText } from "../../../standby/source.ts";
 
 /** How the command reaches the new cluster. */
-type Connection = Pick<Side, "addresses" | "dialer">;
+type Connection = Pick<ClusterAccess, "addresses" | "dialer">;
 
 interface Report {
   readonly problems: readonly string[];
@@ -42,7 +42,7 @@ async function clusterAt(address: string, own: Connection): Promise<string | nul
   if ((await probePort(address)) !== "open") return null;
   const answers = await Promise.all(
     [own.dialer.with(() => []), PLAIN_DIALER].map((dialer) =>
-      answererAt(
+      identifyServerAt(
         { name: "source", addresses: [address], dialer, logins: async () => [] },
         address,
         "callOnce",

@@ -13,19 +13,19 @@ import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
-import { Budget } from "../../../standby/rpc/budget.ts";
-import type { Side } from "../../../standby/rpc/link.ts";
-import type { FollowParts } from "../../../standby/parts.ts";
-import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
+import { SourceBudget } from "../../../standby/rpc/budget.ts";
+import type { ClusterAccess } from "../../../standby/rpc/link.ts";
+import type { FollowDependencies } from "../../../standby/parts.ts";
+import { dialerOf, type ConnectionFlags } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
-import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.ts";
+import { connectionTargetOf, tlsFilesOf } from "../../shared/connection/destination.ts";
 import { accountsIn, askPassword, currentAccounts, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";
 
 const STEP_BYTES = 512 * 1024;
-const ALLOWANCE = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
+const SOURCE_LOAD_LIMITS = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
 
 /** The SOURCE argument. It stays unparsed text, because an "https://" scheme enables TLS. */
 export const SOURCE = argument(
@@ -74,10 +74,10 @@ export const COPY_OPTIONS = {
 
 type SourceValues = ValuesOf<typeof SOURCE_OPTIONS> &
   CommonValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
-type StandbyValues = ValuesOf<ConnectionOptions> & CommonValues;
+type StandbyValues = ValuesOf<ConnectionFlags> & CommonValues;
 
 /** Builds the source's connection settings from the --source-* flags. Rejects with UsageError or RaftKvError. */
-export async function sourceSide(values: SourceValues): Promise<Side> {
+export async function sourceSide(values: SourceValues): Promise<ClusterAccess> {
   const { source, given, "source-user": user, "source-password-file": file } = values;
   if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
   const own = Object.entries(given).flatMap(([name, text]) =>
@@ -102,7 +102,7 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
     };
   } catch (error) {
     if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
-    throw ofSide("source", error);
+    throw errorForSide("source", error);
   }
 }
 
@@ -114,9 +114,9 @@ async function sourceAccounts(user: string, file: string | null): Promise<readon
 }
 
 /** Builds the standby's connection settings. ETCDCTL_* variables are ignored, because they may be meant for the source. */
-export async function standbySide(values: StandbyValues): Promise<Side> {
+export async function standbySide(values: StandbyValues): Promise<ClusterAccess> {
   try {
-    const { addresses, tlsFiles, user } = await destinationOf(values, false);
+    const { addresses, tlsFiles, user } = await connectionTargetOf(values, false);
     const accounts = user === null ? [] : await withLogin(user, async (given) => given);
     return {
       name: "standby",
@@ -125,11 +125,11 @@ export async function standbySide(values: StandbyValues): Promise<Side> {
       logins: loginsOf(accounts, user?.passwordFile ?? null),
     };
   } catch (error) {
-    throw error instanceof UsageError ? error : ofSide("standby", error);
+    throw error instanceof UsageError ? error : errorForSide("standby", error);
   }
 }
 
-function ofSide(name: Side["name"], cause: unknown): RaftKvError {
+function errorForSide(name: ClusterAccess["name"], cause: unknown): RaftKvError {
   return new RaftKvError(
     cause instanceof RaftKvError ? cause.code : "io",
     `for the ${name}: ${describeError(cause)}`,
@@ -141,7 +141,7 @@ function ofSide(name: Side["name"], cause: unknown): RaftKvError {
  * Returns a provider that rereads the password file for each login. It also offers the previous password, as the
  * standby may lag.
  */
-function loginsOf(first: readonly Account[], file: string | null): Side["logins"] {
+function loginsOf(first: readonly Account[], file: string | null): ClusterAccess["logins"] {
   let latest = first;
   let former: readonly Account[] = [];
   return async () => {
@@ -156,13 +156,13 @@ function loginsOf(first: readonly Account[], file: string | null): Side["logins"
 export async function followParts(
   values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
   compareEveryMs: number,
-): Promise<FollowParts> {
+): Promise<FollowDependencies> {
   refuseCopiedPod();
   const [source, standby] = [await sourceSide(values), await standbySide(values)];
   // Default to /var/tmp, because /tmp is often in memory.
   const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
-  const budget = new Budget(systemClock, {
-    ...ALLOWANCE,
+  const budget = new SourceBudget(systemClock, {
+    ...SOURCE_LOAD_LIMITS,
     readBytesPerSecond: values["compare-rate"] || Infinity,
   });
   return {

@@ -1,6 +1,6 @@
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag } from "../../shared/command.ts";
-import { argumentBytes, BASE64_OPTION, rangeFields } from "../../shared/keys.ts";
+import { argumentBytes, BASE64_OPTION, keyOrPrefixFields } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
 
@@ -18,7 +18,7 @@ export const deleteCommand = clientCommand({
   async run({ key, prefix, base64, etcd }) {
     // An unset variable in a script must not delete everything.
     if (key === "") throw new UsageError("KEY must not be empty");
-    const range = rangeFields(argumentBytes(key, base64), prefix);
+    const range = keyOrPrefixFields(argumentBytes(key, base64), prefix);
     const deleted = Number((await etcd.call("KV/DeleteRange", range)).deleted);
     const stdout = `deleted ${deleted.toLocaleString("en")} ${deleted === 1 ? "key" : "keys"}`;
     return {

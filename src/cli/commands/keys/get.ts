@@ -6,7 +6,7 @@ import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { openReading, READING_OPTIONS } from "./past-options.ts";
+import { openReadTarget, READING_OPTIONS } from "./past-options.ts";
 
 export const getCommand = clientCommand({
   name: "get",
@@ -39,7 +39,7 @@ export const getCommand = clientCommand({
     const { key, prefix, consistency, base64, json } = values;
     const bytes = argumentBytes(key, base64);
     await using cleanup = new AsyncDisposableStack();
-    const { past, revision, fields } = await openReading(values, cleanup);
+    const { past, revision, fields } = await openReadTarget(values, cleanup);
     const range = (prefix ? keysWithPrefix : singleKey)(bytes.toString("latin1"));
     const query = { range, revision, serializable: consistency === "local" };
     if (prefix) return await printKeys(past, query, json, fields);

@@ -5,11 +5,11 @@ import {
   USE_ARCHIVE,
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
-import { formatTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
 import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { encodeText } from "../../../base/text.ts";
-import type { Change, Moment, Stamp } from "../../../engine/kv/history/history-types.ts";
+import type { HistoryChange, RevisionTime, Stamp } from "../../../engine/kv/history/history-types.ts";
 import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -55,7 +55,7 @@ export const historyCommand = clientCommand({
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
     let count = 0;
     let isPartial = false;
-    async function* pages(): AsyncGenerator<readonly Change[]> {
+    async function* pages(): AsyncGenerator<readonly HistoryChange[]> {
       for await (const page of first === Infinity ? [] : past.changes(query)) {
         const changes = page.changes.filter((change) => isSince(change, since, start));
         count += changes.length;
@@ -79,7 +79,7 @@ export const historyCommand = clientCommand({
 async function firstRevisionOf(
   past: HistorySource,
   since: PastPoint | null,
-  start: Moment,
+  start: RevisionTime,
   zone: string,
 ): Promise<Revision | null> {
   const { outcome, revision, timeMs } = start;
@@ -99,7 +99,7 @@ async function firstRevisionOf(
 }
 
 /** Returns whether a change matches --since. Changes without a time match, as do all after `start`, whatever their timestamp. */
-function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Moment): boolean {
+function isSince({ revision, stamp }: HistoryChange, since: PastPoint | null, start: RevisionTime): boolean {
   if (since === null) return true;
   return since.kind === "revision"
     ? revision >= since.revision
@@ -110,7 +110,7 @@ function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Mo
 
 /** Yields the lines of one table after another. */
 async function* tables(
-  pages: AsyncIterable<readonly Change[]>,
+  pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,
   withKey: boolean,
 ): AsyncGenerator<string> {
@@ -129,13 +129,13 @@ async function* tables(
 }
 
 function cellsOf(
-  { revision, stamp, isDeletion, key, value }: Change,
+  { revision, stamp, isDeletion, key, value }: HistoryChange,
   zone: string,
   withKey: boolean,
 ): readonly Cell[] {
   return [
     revision,
-    stamp === null ? "unknown" : formatTime(stamp.timeMs, zone),
+    stamp === null ? "unknown" : formatZonedTime(stamp.timeMs, zone),
     stamp === null ? "unknown" : authorText(stamp),
     isDeletion ? "delete" : "put",
     ...(withKey ? [keyToText(keyBytes(key))] : []),
@@ -149,11 +149,14 @@ function authorText({ user, address, lease, isExpiry }: Stamp): string {
   return `${keyToText(encodeText(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
 }
 
-async function* jsonLines(pages: AsyncIterable<readonly Change[]>, zone: string): AsyncGenerator<string> {
+async function* jsonLines(
+  pages: AsyncIterable<readonly HistoryChange[]>,
+  zone: string,
+): AsyncGenerator<string> {
   for await (const changes of pages) for (const change of changes) yield jsonLine(change, zone);
 }
 
-function jsonLine({ revision, stamp, isDeletion, key, value, lease }: Change, zone: string): string {
+function jsonLine({ revision, stamp, isDeletion, key, value, lease }: HistoryChange, zone: string): string {
   const author = stamp && {
     user: stamp.user || null,
     address: stamp.address || null,
@@ -162,7 +165,7 @@ function jsonLine({ revision, stamp, isDeletion, key, value, lease }: Change, zo
   };
   const line = {
     revision,
-    time: stamp && formatTime(stamp.timeMs, zone),
+    time: stamp && formatZonedTime(stamp.timeMs, zone),
     author,
     type: isDeletion ? "delete" : "put",
     key: bytesToJson(key),

@@ -6,7 +6,7 @@ import { printKeys } from "../../shared/key-listing.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { utf8Text } from "../../shared/values.ts";
-import { openReading, READING_OPTIONS } from "./past-options.ts";
+import { openReadTarget, READING_OPTIONS } from "./past-options.ts";
 
 export const listCommand = clientCommand({
   name: "list",
@@ -30,7 +30,7 @@ export const listCommand = clientCommand({
     if (PREFIX !== null && prefix !== null) throw new UsageError("PREFIX and --prefix exclude each other");
     const range = keysWithPrefix(argumentBytes(PREFIX ?? prefix ?? "", base64).toString("latin1"));
     await using cleanup = new AsyncDisposableStack();
-    const { past, revision, fields } = await openReading(values, cleanup);
+    const { past, revision, fields } = await openReadTarget(values, cleanup);
     return await printKeys(past, { range, revision, limit: limit ?? Infinity, keysOnly }, json, fields);
   },
 });

@@ -1,12 +1,12 @@
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
-import { onAbort, type Budget } from "../../../client-core/budget.ts";
+import { onAbort, type TimeBudget } from "../../../client-core/budget.ts";
 import { hasCode } from "../../../client-core/errors.ts";
 import { HeldLease } from "../../../sdk/lease.ts";
 import { acquire, type Contender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
-import { LiveLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
 import { duration, utf8Text } from "../../shared/values.ts";
 
 export const lockCommand = clientCommand({
@@ -31,17 +31,17 @@ export const lockCommand = clientCommand({
     ownsExitCode: true,
     async run(signal) {
       using frontend = new FrontendConnection(addresses, timeout, dialer);
-      await frontend.reach();
+      await frontend.connect();
       const connection = frontend.failover(login);
       // Convert a failure to RaftKvError, so that an outage ends the wait instead of being retried.
-      const newLease = (budget: Budget): Promise<HeldLease> =>
+      const newLease = (budget: TimeBudget): Promise<HeldLease> =>
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) => frontend.rethrow(error));
       await using lock = await waitForLock({ connection, name, value: "", newLease }, signal).catch(
         (error: unknown) => (signal.aborted ? null : frontend.rethrow(error)),
       );
       const exitCode =
-        lock === null || signal.aborted ? Number(signal.reason) : await runWith(lock, rest, signal);
-      lock?.lease.checkTime();
+        lock === null || signal.aborted ? Number(signal.reason) : await runUnderLock(lock, rest, signal);
+      lock?.lease.checkExpiry();
       if (lock === null || !lock.signal.aborted) {
         return { kind: "done", exitCode, output: { stdout: null, stderr: null, json: null } };
       }
@@ -52,7 +52,7 @@ export const lockCommand = clientCommand({
 
 /** Acquires the lock. `signal` cancels only the wait, because the command needs the lock until it exits. */
 async function waitForLock(contender: Contender, signal: AbortSignal): Promise<HeldLock> {
-  using line = new LiveLine();
+  using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
   return await acquire(contender, { deadline: Infinity, signal });
 }
@@ -70,7 +70,7 @@ function whyLost(lock: HeldLock): string {
 }
 
 /** Runs the command, unless the lock is lost. Resolves to its exit code. */
-async function runWith(lock: HeldLock, words: readonly string[], signal: AbortSignal): Promise<number> {
+async function runUnderLock(lock: HeldLock, words: readonly string[], signal: AbortSignal): Promise<number> {
   if (lock.signal.aborted) return 1;
   const child = spawn(words);
   const kill = (name: NodeJS.Signals | number): void => {

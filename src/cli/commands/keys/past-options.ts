@@ -8,18 +8,18 @@ import {
   findPoint,
   newestRevision,
   revisionText,
-  type FoundPoint,
+  type ResolvedPoint,
   type HistorySource,
 } from "../../../backup/undo/history-source.ts";
-import { formatTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
+import { formatZonedTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
 import { EtcdClient } from "../../../cli-client/etcd-client.ts";
 import { HistoryClient } from "../../../cli-client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";
-import { commandReading, openArchiveAt, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
+import { commandReadContext, openArchiveAt, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
-import { LiveLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printRemark } from "../../shared/terminal.ts";
 import { pastPoint } from "../../shared/values.ts";
@@ -28,7 +28,7 @@ import { historyId } from "../../../backup/archive/coverage-text.ts";
 export const FROM_OPTIONS = {
   from: option(
     "ARCHIVE",
-    archiveLocation,
+    archiveLocationReader,
     "Read the past from this continuous backup: a directory, or s3://BUCKET/PREFIX",
   ),
   "from-cluster": FROM_CLUSTER,
@@ -87,7 +87,7 @@ export async function openArchive(
       `reading cluster ${historyId(cluster)} of the archive. --from-cluster reads another: ${others.join(", ")}`,
     );
   }
-  const reading = { store, ...commandReading(cleanup.use(new LiveLine()), signal) };
+  const reading = { store, ...commandReadContext(cleanup.use(new ProgressLine()), signal) };
   return cleanup.use(
     new ArchiveHistorySource(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)),
   );
@@ -106,7 +106,7 @@ export async function openHistorySource(
 }
 
 /** What --at and --from have chosen. */
-export interface Reading {
+export interface ReadTarget {
   readonly past: HistorySource;
   /** The revision to read; null for the cluster's current keys. */
   readonly revision: Revision | null;
@@ -115,11 +115,11 @@ export interface Reading {
 }
 
 /** Finds the revision that --at means, and reports it on stderr. Without --at, an archive is read at its newest revision. */
-export async function openReading(
+export async function openReadTarget(
   values: Connection & ValuesOf<typeof READING_OPTIONS>,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
-): Promise<Reading> {
+): Promise<ReadTarget> {
   const past = await openHistorySource(values, values.at, cleanup, signal);
   if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
   const found = await findPoint(
@@ -131,13 +131,14 @@ export async function openReading(
 }
 
 /** Returns which revision was read, for people. */
-export function pointToText(point: FoundPoint): string {
+export function pointToText(point: ResolvedPoint): string {
   const { askedMs, zone } = point;
-  if (askedMs !== null) return `${formatTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
+  if (askedMs !== null)
+    return `${formatZonedTime(askedMs, zone)} (time zone ${zone}) is ${revisionText(point)}`;
   return `at ${revisionText(point)}${point.timeMs === null ? "" : ` (time zone ${zone})`}`;
 }
 
-export function pointToJson({ revision, timeMs, askedMs, zone }: FoundPoint): object {
-  const text = (ms: number | null): string | null => (ms === null ? null : formatTime(ms, zone));
+export function pointToJson({ revision, timeMs, askedMs, zone }: ResolvedPoint): object {
+  const text = (ms: number | null): string | null => (ms === null ? null : formatZonedTime(ms, zone));
   return { revision, time: text(timeMs), asked: text(askedMs), zone };
 }

@@ -1,7 +1,7 @@
 /** What `raftkv undo` prints about its plan and its result. */
 import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
-import type { Undo } from "../../../backup/undo/undo.ts";
-import { LEFT_ALONE, type UndoTally } from "../../../backup/undo/undo-tally.ts";
+import type { UndoOperation } from "../../../backup/undo/undo.ts";
+import { SKIP_REASONS, type UndoTally } from "../../../backup/undo/undo-tally.ts";
 import { textOf, type ByteString } from "../../../base/byte-string.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { keyToText, valueToText } from "../../shared/keys.ts";
@@ -17,17 +17,17 @@ const PLAN_KEYS = 20;
 
 export function planText(tally: UndoTally): string {
   const writes = tally.samples.map(({ key, value }) =>
-    value === null ? `delete  ${shown(key)}` : `put     ${shown(key)} = ${valueToText(keyBytes(value))}`,
+    value === null ? `delete  ${keyText(key)}` : `put     ${keyText(key)} = ${valueToText(keyBytes(value))}`,
   );
   return [
-    `would put ${keys(tally.counts.put)} and delete ${tally.counts.delete}:`,
+    `would put ${keyCountText(tally.counts.put)} and delete ${tally.counts.delete}:`,
     ...indented(writes, tally.writes),
-    ...otherLines(tally, PLAN_KEYS),
+    ...skippedKeyLines(tally, PLAN_KEYS),
   ].join("\n");
 }
 
 /** Returns the summary of an undo. `tally` counts the applied keys, or the planned ones if there was nothing to write. */
-export function resultText(undo: Undo, tally: UndoTally): string {
+export function resultText(undo: UndoOperation, tally: UndoTally): string {
   const { put, delete: deleted } = tally.counts;
   const revisions = [...undo.revisions].toSorted((a, b) => a - b);
   const where =
@@ -37,14 +37,14 @@ export function resultText(undo: Undo, tally: UndoTally): string {
   const back = commandToUndo(undo);
   const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
   return [
-    tally.writes === 0 ? "no key was written" : `put ${keys(put)} and deleted ${deleted}${where}`,
-    ...otherLines(tally, Infinity),
+    tally.writes === 0 ? "no key was written" : `put ${keyCountText(put)} and deleted ${deleted}${where}`,
+    ...skippedKeyLines(tally, Infinity),
     ...(back === null ? [] : [`to take this back, with the same --address and login: ${back}${caveat}`]),
   ].join("\n");
 }
 
 export function tallyToJson({ counts, leftAlone }: UndoTally): object {
-  const listed = LEFT_ALONE.flatMap((reason) =>
+  const listed = SKIP_REASONS.flatMap((reason) =>
     leftAlone[reason].map((key) => ({ key: bytesToJson(key), reason })),
   );
   return { counts, leftAlone: listed };
@@ -58,7 +58,12 @@ export function samplesToJson({ samples }: UndoTally): readonly object[] {
 }
 
 /** Returns the command that takes back what `undo` has written; null if it has written nothing. */
-export function commandToUndo({ applied, revisions, hasLostAnswer, revisionBefore }: Undo): string | null {
+export function commandToUndo({
+  applied,
+  revisions,
+  hasLostAnswer,
+  revisionBefore,
+}: UndoOperation): string | null {
   if (applied.commonPrefix === null) return null;
   if (revisions.size === 1 && !hasLostAnswer) return `raftkv undo ${[...revisions].join()}`;
   return `raftkv undo ${prefixFlags(applied.commonPrefix)} --to ${revisionBefore}`;
@@ -73,11 +78,11 @@ function prefixFlags(prefix: ByteString): string {
   return `--prefix ${/^[\w/.:@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`}`;
 }
 
-function otherLines({ counts, leftAlone }: UndoTally, limit: number): readonly string[] {
-  const lines = counts.unchanged === 0 ? [] : [`${keys(counts.unchanged)} already as wanted`];
-  for (const reason of LEFT_ALONE.filter((each) => counts[each] > 0)) {
-    const listed = indented(leftAlone[reason].slice(0, limit).map(shown), counts[reason]);
-    lines.push(`${keys(counts[reason])} left alone (${REASONS[reason]}):`, ...listed);
+function skippedKeyLines({ counts, leftAlone }: UndoTally, limit: number): readonly string[] {
+  const lines = counts.unchanged === 0 ? [] : [`${keyCountText(counts.unchanged)} already as wanted`];
+  for (const reason of SKIP_REASONS.filter((each) => counts[each] > 0)) {
+    const listed = indented(leftAlone[reason].slice(0, limit).map(keyText), counts[reason]);
+    lines.push(`${keyCountText(counts[reason])} left alone (${REASONS[reason]}):`, ...listed);
   }
   return lines;
 }
@@ -87,10 +92,10 @@ function indented(lines: readonly string[], total: number): readonly string[] {
   return [...lines, ...more].map((line) => `  ${line}`);
 }
 
-function shown(key: ByteString): string {
+function keyText(key: ByteString): string {
   return keyToText(keyBytes(key));
 }
 
-function keys(count: number): string {
+function keyCountText(count: number): string {
   return `${count} ${count === 1 ? "key" : "keys"}`;
 }

@@ -1,12 +1,12 @@
 /** Decides what `undo --from` may take from an archive: only the past of the running cluster, unless the user names another one. */
-import { kinshipOf, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
+import { checkObjectAncestry, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import {
   findPoint,
-  type FoundPoint,
+  type ResolvedPoint,
   type HistorySource,
   newestRevision,
 } from "../../../backup/undo/history-source.ts";
@@ -56,7 +56,10 @@ export function historyToUndoFrom(
 }
 
 export function isPastOf({ clusterId, objects }: HistoryCatalogue, running: RunningCluster): boolean {
-  return clusterId === running.clusterId && objects.every((each) => kinshipOf(each, running) !== "foreign");
+  return (
+    clusterId === running.clusterId &&
+    objects.every((each) => checkObjectAncestry(each, running) !== "foreign")
+  );
 }
 
 /**
@@ -86,7 +89,7 @@ export async function findArchivedPoint(
   archive: HistorySource,
   cluster: HistorySource,
   point: PastPoint,
-): Promise<FoundPoint> {
+): Promise<ResolvedPoint> {
   const known = point.kind === "time" ? await cluster.moment({ timeMs: point.timeMs }) : null;
   if (known?.outcome !== "found") return findPoint(archive, point);
   await findPoint(archive, { kind: "revision", revision: known.revision });

@@ -1,22 +1,22 @@
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { findPoint, type FoundPoint } from "../../../backup/undo/history-source.ts";
+import { findPoint, type ResolvedPoint } from "../../../backup/undo/history-source.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import { BatchFile } from "../../../backup/batch-file.ts";
 import type { UndoStep } from "../../../backup/undo/undo-step.ts";
-import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
+import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
-import { LiveLine } from "../../shared/live-line.ts";
-import { UsageError, type Done } from "../../shared/result.ts";
+import { ProgressLine } from "../../shared/live-line.ts";
+import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
@@ -70,7 +70,7 @@ export const undoCommand = clientCommand({
           clusters: readonly HistoryCatalogue[],
         ): Promise<HistoryCatalogue> => {
           const running = await callBackup(values, "ReadLineage", {}).catch(async (error: unknown) => {
-            if (!isUnknownCall(error)) throw error;
+            if (!isUnimplemented(error)) throw error;
             return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
           });
           const history = historyToUndoFrom(location, clusters, running, values["from-cluster"], {
@@ -91,13 +91,13 @@ export const undoCommand = clientCommand({
         const file = cleanup.use(await BatchFile.create<UndoStep>(spoolDirectory()));
         const progress = cleanup.use(new Progress());
         const context = { etcd, cluster, source, file, signal, mayRetry, onProgress: progress.show };
-        const undo = await Undo.plan(context, { kind, revision: found.revision, range });
+        const undo = await UndoOperation.plan(context, { kind, revision: found.revision, range });
         progress.planned(undo.planned.total);
         if (undo.isPartial) await printRemark("keys that you may not read are left out");
         if (undo.planned.writes === 0 || values["dry-run"]) return planResult(undo, found);
         if (!values.json) await printText(`${planText(undo.planned)}\n`);
         if (!values.yes) await confirm(undo, values.json, signal);
-        return await applied(undo, found, kind);
+        return await applyAndReport(undo, found, kind);
       },
     };
   },
@@ -125,7 +125,7 @@ async function mayRetry(failures: number): Promise<boolean> {
   return true;
 }
 
-async function confirm(undo: Undo, json: boolean, signal: AbortSignal): Promise<void> {
+async function confirm(undo: UndoOperation, json: boolean, signal: AbortSignal): Promise<void> {
   if (!process.stdin.isTTY || !isTerminal("stderr"))
     throw new RaftKvError(
       "failedPrecondition",
@@ -135,7 +135,7 @@ async function confirm(undo: Undo, json: boolean, signal: AbortSignal): Promise<
   await askAtTerminal("Go on?", signal);
 }
 
-function planResult(undo: Undo, found: FoundPoint): Done {
+function planResult(undo: UndoOperation, found: ResolvedPoint): FinishedResult {
   const { planned } = undo;
   const stdout =
     planned.writes > 0
@@ -153,7 +153,11 @@ function planResult(undo: Undo, found: FoundPoint): Done {
   return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr: null, json: { ok, ...plan } } };
 }
 
-async function applied(undo: Undo, found: FoundPoint, kind: UndoGoal["kind"]): Promise<Done> {
+async function applyAndReport(
+  undo: UndoOperation,
+  found: ResolvedPoint,
+  kind: UndoGoal["kind"],
+): Promise<FinishedResult> {
   const failure = await undo.apply().then(
     () => null,
     (error: unknown) => {
@@ -184,13 +188,13 @@ async function applied(undo: Undo, found: FoundPoint, kind: UndoGoal["kind"]): P
   };
 }
 
-function isComplete({ counts }: Undo["planned"]): boolean {
+function isComplete({ counts }: UndoOperation["planned"]): boolean {
   return counts.changedAgain + counts.tooLarge === 0;
 }
 
 /** Shows progress as one updating line at a terminal, and otherwise as a log line every few seconds. */
 class Progress implements Disposable {
-  readonly #line = new LiveLine();
+  readonly #line = new ProgressLine();
   #total: number | null = null;
   #loggedAtMs = performance.now();
 

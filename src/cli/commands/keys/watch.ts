@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { hasCode } from "../../../client-core/errors.ts";
-import { Watch } from "../../../sdk/watch.ts";
+import { ResumingWatch } from "../../../sdk/watch.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
@@ -12,7 +12,7 @@ import {
   BASE64_OPTION,
   keyToJson,
   keyToText,
-  rangeFields,
+  keyOrPrefixFields,
   valueToText,
 } from "../../shared/keys.ts";
 import { isMember } from "../../shared/connection/chosen-address.ts";
@@ -41,7 +41,10 @@ export const watchCommand = clientCommand({
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
     // An empty key watches the smallest possible key, "\0".
-    const range = rangeFields(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
+    const range = keyOrPrefixFields(
+      key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64),
+      prefix,
+    );
     return {
       kind: "job",
       async run(signal) {
@@ -50,13 +53,17 @@ export const watchCommand = clientCommand({
         const startsLocally = await isMember(address, timeout, dialer);
         // During an outage, keep waiting for a leader, but fail if no server is reachable.
         const onOutage = async (next: number): Promise<void> => {
-          await frontend.reach().catch((cause: RaftKvError) => {
+          await frontend.connect().catch((cause: RaftKvError) => {
             throw new RaftKvError(cause.code, `${cause.message}; continue with --from ${next}`, { cause });
           });
         };
         const options = { signal, startsLocally, onOutage, ...(from !== null && { fromRevision: from }) };
         try {
-          for await (const kv of new Watch(frontend.failover(login, !startsLocally), range, options)) {
+          for await (const kv of new ResumingWatch(
+            frontend.failover(login, !startsLocally),
+            range,
+            options,
+          )) {
             const line = json ? jsonLine(kv) : textLine(kv);
             if (!(await (json ? printData(line) : printText(line)))) break;
             countGarbage(line.length + kv.value.length);

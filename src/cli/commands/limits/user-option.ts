@@ -8,11 +8,11 @@ interface UserOption {
 }
 
 export function withUserAsSubject(command: CliCommand): CliCommand {
-  return { ...command, run: async (args) => command.run(respelled(command, args)) };
+  return { ...command, run: async (args) => command.run(rewriteUserFlag(command, args)) };
 }
 
 /** Rewrites the --user that names the limited user to --for-user. Throws UsageError. */
-function respelled({ options }: CliCommand, args: readonly string[]): readonly string[] {
+function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserOption[] = [];
   for (let at = 0; at < args.length; at++) {
     const [, name, value] = /^--([^=]+)(=)?/.exec(args[at] ?? "") ?? [];

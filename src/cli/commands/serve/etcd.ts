@@ -4,23 +4,23 @@ import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type MemberOptions } from "../../../server/options.ts";
-import type { RunningServer } from "../../../server/server.ts";
+import type { ServingMember } from "../../../server/server.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
 import { clientLimitsOf } from "../../etcd/client-limits.ts";
 import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
-import { HONOURED, type Flags, type Settings } from "../../etcd/flag-table.ts";
+import { SUPPORTED_FLAGS, type EtcdFlags, type Settings } from "../../etcd/flag-table.ts";
 import { dataDirectoryOf } from "../../etcd/flags.ts";
-import { readSettings, takeImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
-import { orderOf } from "../../etcd/peers/joining-flags.ts";
-import { waitForPlace, type Place } from "../../etcd/peers/own-place.ts";
+import { readEtcdSettings, switchToImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
+import { recoveryOrderOf } from "../../etcd/peers/joining-flags.ts";
+import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-place.ts";
 import { rootPasswordOf, systemWithSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
   checkDiscovery,
-  contactsOf,
-  originOf,
+  initialPeerAddresses,
+  bootstrapOriginOf,
   conversionOf,
   manualIntentOf,
 } from "../../etcd/initial-cluster.ts";
@@ -34,13 +34,13 @@ import {
   CLIENT_PORT_FLAGS,
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
-  tolerating,
+  withFlagFallback,
   warnOfIgnored,
 } from "../../legacy/tolerance.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";
-import { VERSION } from "../version.ts";
+import { RAFTKV_VERSION } from "../version.ts";
 import { followMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
@@ -54,16 +54,16 @@ export const etcdCommand: CliCommand = {
   summary: "Run one server with the flags and the ports of etcd",
   details: FLAG_DETAILS,
   arguments: {},
-  options: { ...HONOURED, check: CHECK_FLAG },
+  options: { ...SUPPORTED_FLAGS, check: CHECK_FLAG },
   examples: ["etcd --data-dir /var/lib/raftkv", "etcd --check --data-dir /var/lib/etcd"],
   async run(args) {
     if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
     if (args.some(isCheckFlag)) return checkStart(args);
-    const settings = readSettings(args, process.env);
+    const settings = readEtcdSettings(args, process.env);
     const { flags } = settings;
-    if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
+    if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${RAFTKV_VERSION}`, {});
     ensureRuntimeSettings(MEMBER_SETTINGS);
-    takeImageUser(flags);
+    switchToImageUser(flags);
     await withUsableLogFlags(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
     );
@@ -82,17 +82,17 @@ export const etcdCommand: CliCommand = {
   },
 };
 
-async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<RunningServer> {
+async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<ServingMember> {
   const given = settings.flags;
   const stateDirectory = dataDirectoryOf(given);
   await followMemberDirectory(new OsFileSystem(), stateDirectory, given["force-new-cluster"]);
   await checkDiscovery(settings, stateDirectory);
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
-  const place = await waitForPlace(settings, stop);
-  const flags = { ...place.flags, "peer-skip-client-san-verification": skips };
-  const options = await optionsOf({ ...settings, flags }, place, stateDirectory, stop);
-  const intent = automaticIntentOf(place) ?? (await manualIntentOf(flags, stateDirectory, stop));
+  const identity = await waitForIdentity(settings, stop);
+  const flags = { ...identity.flags, "peer-skip-client-san-verification": skips };
+  const options = await optionsOf({ ...settings, flags }, identity, stateDirectory, stop);
+  const intent = automaticIntentOf(identity) ?? (await manualIntentOf(flags, stateDirectory, stop));
   const server = await startMember({
     ...options,
     intent,
@@ -104,17 +104,19 @@ async function startAsEtcd(settings: Settings, stop: AbortSignal): Promise<Runni
 
 async function optionsOf(
   settings: Settings,
-  place: Place,
+  identity: DiscoveredIdentity,
   stateDirectory: string,
   stop: AbortSignal,
 ): Promise<MemberOptions> {
   const { flags } = settings;
   const progressMs = flags["watch-progress-notify-interval"];
-  const limits = await tolerating(settings, TOKEN_FLAGS, clientLimitsOf);
-  const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
+  const limits = await withFlagFallback(settings, TOKEN_FLAGS, clientLimitsOf);
+  const peers = await withFlagFallback(settings, PEER_PORT_FLAGS, (usable) =>
+    peerPort(usable, stateDirectory),
+  );
   return {
     ...DEFAULT_OPTIONS,
-    system: systemWithSecret(place, process.env) ?? DEFAULT_OPTIONS.system,
+    system: systemWithSecret(identity, process.env) ?? DEFAULT_OPTIONS.system,
     rootPassword: await rootPasswordOf(flags, process.env),
     requiresAuth: flags["require-auth"],
     awaitsStandby: flags["await-standby"],
@@ -122,10 +124,10 @@ async function optionsOf(
     hasEtcdFlags: true,
     ...limits,
     ...peers,
-    clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>
+    clientPorts: await withFlagFallback(settings, CLIENT_PORT_FLAGS, (usable) =>
       clientPorts(usable, stateDirectory),
     ),
-    contacts: contactsOf(flags),
+    contacts: initialPeerAddresses(flags),
     config: configOf(flags),
     stateDirectory,
     description: {
@@ -140,19 +142,25 @@ async function optionsOf(
     trustsClients: true,
     stopsWhenRemoved: true,
     hasPlaceholderDb: true,
-    version: VERSION,
+    version: RAFTKV_VERSION,
     pages: pageResponse,
     stop,
   };
 }
 
-function automaticIntentOf({ flags, found }: Place): AutomaticIntent | null {
+function automaticIntentOf({ flags, found }: DiscoveredIdentity): AutomaticIntent | null {
   if (found === null || !flags["auto-join"]) return null;
   const platform = flags["stateful-set"] === null ? null : statefulSetPlatform(flags["stateful-set"]);
-  return { kind: "automatic", ...found, platform, order: orderOf(flags), origin: originOf(flags) };
+  return {
+    kind: "automatic",
+    ...found,
+    platform,
+    order: recoveryOrderOf(flags),
+    origin: bootstrapOriginOf(flags),
+  };
 }
 
-function configOf(flags: Flags): Config {
+function configOf(flags: EtcdFlags): Config {
   const { snapshot, ...config } = defaultConfig();
   const raft = timingOf(flags);
   if (flags["election-timeout"] < 5 * flags["heartbeat-interval"]) {

@@ -7,17 +7,17 @@ import { formatAddress, listenHosts } from "../../../base/config/peers.ts";
 import { integer, oneOf, port } from "../../../base/config/value-reader.ts";
 import {
   startFrontend,
-  startPointedFrontend,
+  startRoutingFrontend,
   type FrontendBase,
   type FrontendOptions,
 } from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { Authenticator } from "../../../auth/identity.ts";
-import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";
+import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
 import { agentCommandOf } from "../backup/backup-to.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { checkReach, configure } from "../../shared/configuration.ts";
+import { checkInsecureExposure, configure } from "../../shared/configuration.ts";
 import {
   ALLOW_WEAK,
   CLIENT_BASE_PORT,
@@ -30,7 +30,7 @@ import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import { directoryPath, filePath, retention, serverList, seconds } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
-import { VERSION } from "../version.ts";
+import { RAFTKV_VERSION } from "../version.ts";
 import type { ForcedStart } from "../../../server/lifecycle/model/intent.ts";
 
 /** The default command, which runs when no command name is given. */
@@ -56,7 +56,7 @@ export const frontendCommand = command({
     ),
     "backup-to": option(
       "ARCHIVE",
-      archiveLocation,
+      archiveLocationReader,
       'Run "raftkv backup run" beside the servers: copy every write to this directory, or to s3://BUCKET/PREFIX',
     ),
     interval: option("TIME", seconds, "How often writes are uploaded to that archive. If not given, 400ms"),
@@ -109,13 +109,13 @@ export const frontendCommand = command({
     if (owner !== undefined && servers === null)
       throw new UsageError(`--port ${values.port} is the port of server ${owner}: choose another one`);
     const hosts = listenHosts(config.baseAddress);
-    checkReach("frontend", config, hosts, tls);
+    checkInsecureExposure("frontend", config, hosts, tls);
     const { clientAuth, isInsecure } = config.tls;
     const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
     const base = { config, tls, authenticator: new Authenticator({ dialer, secretPath, distrustsClients }) };
     const agentCommand = await agentCommandOf(values, config, secretPath);
-    if (servers !== null) return routing(base, servers);
+    if (servers !== null) return routingFrontend(base, servers);
     // Pass the frontend's config, TLS and secret files on to the servers that it starts.
     const names = ["config", ...Object.keys(TLS_OPTIONS)] as readonly ("config" | keyof typeof TLS_OPTIONS)[];
     const files = [...names.map((name) => [name, values[name]] as const), ["secret", secretPath] as const];
@@ -126,12 +126,17 @@ export const frontendCommand = command({
       ...(values["allow-weak-certificates"] ? ["--allow-weak-certificates"] : []),
     ];
     const sharesMachine = values.port !== null || values["state-dir"] !== null;
-    return supervising({ ...base, agentCommand, sharesMachine }, [...selfCommand(), ...args], start, forced);
+    return supervisingFrontend(
+      { ...base, agentCommand, sharesMachine },
+      [...selfCommand(), ...args],
+      start,
+      forced,
+    );
   },
 });
 
 /** Returns a frontend that starts and supervises the servers of this machine. */
-function supervising(
+function supervisingFrontend(
   base: FrontendBase & Pick<FrontendOptions, "agentCommand" | "sharesMachine">,
   command: readonly string[],
   initialServers: number | null,
@@ -146,7 +151,7 @@ function supervising(
         ...base,
         initialServers,
         forced,
-        version: VERSION,
+        version: RAFTKV_VERSION,
         pages: pageResponse,
         stop,
         command,
@@ -183,12 +188,17 @@ function adoptionNotes(size: number | null, requested: number | null): readonly 
 }
 
 /** Returns a frontend for servers that were started by other means. */
-function routing(base: FrontendBase, seeds: readonly Seed[]): Service {
+function routingFrontend(base: FrontendBase, seeds: readonly Seed[]): Service {
   return {
     kind: "service",
     name: "frontend",
     async start() {
-      const frontend = await startPointedFrontend({ ...base, seeds, version: VERSION, pages: pageResponse });
+      const frontend = await startRoutingFrontend({
+        ...base,
+        seeds,
+        version: RAFTKV_VERSION,
+        pages: pageResponse,
+      });
       return {
         announcement: announcement(base.config, {
           servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
@@ -225,7 +235,7 @@ function announcement(config: Config, { servers, notes, examples, end }: Announc
   const isEverywhere = host === "0.0.0.0" || host === "::";
   const places = isEverywhere ? [bound] : new Set([address, bound]);
   const stdout = [
-    `RaftKV ${VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
+    `RaftKV ${RAFTKV_VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
     ...(notes.length === 0 ? [] : ["", ...notes]),
     "",
     ...[...examples, "put greeting hello", "get greeting", "status"].map(
@@ -235,5 +245,5 @@ function announcement(config: Config, { servers, notes, examples, end }: Announc
     `Dashboard: ${clients === null ? "http" : "https"}://${address}/`,
     end,
   ].join("\n");
-  return { stdout, stderr: null, json: { version: VERSION, address, pid: process.pid } };
+  return { stdout, stderr: null, json: { version: RAFTKV_VERSION, address, pid: process.pid } };
 }

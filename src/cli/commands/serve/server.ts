@@ -25,9 +25,9 @@ import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RESTORE_OPTIONS, restoredArchiveOf } from "../../shared/archive/restore-options.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { checkReach, clientPortTls, configure } from "../../shared/configuration.ts";
+import { checkInsecureExposure, clientPortTls, configure } from "../../shared/configuration.ts";
 import { ALLOW_WEAK, CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
-import { hiddenNameWarning } from "../../shared/own-name.ts";
+import { loopbackNameWarning } from "../../shared/own-name.ts";
 import { UsageError, type Output } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import {
@@ -39,7 +39,7 @@ import {
   peerList,
   reachableAddress,
 } from "../../shared/values.ts";
-import { VERSION } from "../version.ts";
+import { RAFTKV_VERSION } from "../version.ts";
 import { startMember } from "../../../server/lifecycle/member-loop.ts";
 import type { Creation } from "../../../server/lifecycle/model/intent.ts";
 import { OtherIdError } from "../../../server/lifecycle/steps/refusing.ts";
@@ -153,10 +153,10 @@ export const serverCommand = command({
       kind: "service",
       name: "server",
       async start(stop) {
-        const isOpen = checkReach("server", config, listening.hosts, tls);
+        const isOpen = checkInsecureExposure("server", config, listening.hosts, tls);
         // Not awaited, because a slow name server must not delay the start.
         if (values.listen === null && peers !== null)
-          void hiddenNameWarning(id, peers).then(
+          void loopbackNameWarning(id, peers).then(
             (text) => text === null || createLogger("server").warn(text),
           );
         const addresses = new Addresses(config, via ?? []);
@@ -189,7 +189,7 @@ export const serverCommand = command({
           via: via ?? [],
           secretPath: values.secret,
           isOpen,
-          version: VERSION,
+          version: RAFTKV_VERSION,
           pages: pageResponse,
           stop,
         };
@@ -284,7 +284,7 @@ function numberedAddress({ baseAddress }: Config, basePort: number | null, id: n
   throw new UsageError(`server ${id} would have the client port ${basePort + id}: lower --client-base-port`);
 }
 
-/** Returns the options for --listen-client. Throws RaftKvError as `checkReach`. */
+/** Returns the options for --listen-client. Throws RaftKvError as `checkInsecureExposure`. */
 function clientPortOf(
   config: Config,
   listen: HostAndPort | null,
@@ -293,7 +293,7 @@ function clientPortOf(
 ): Partial<ServerOptions> {
   if (listen === null) return {};
   const [hosts, tls] = [hostsOf(listen), clientPortTls(config)];
-  checkReach("server", config, hosts, tls);
+  checkInsecureExposure("server", config, hosts, tls);
   const isEverywhere = listen.host === "0.0.0.0" || listen.host === "::";
   const host = (isEverywhere ? parseHostAndPort(peerAddress)?.host : null) ?? listen.host;
   const address = advertised ?? formatAddress({ host, port: listen.port });

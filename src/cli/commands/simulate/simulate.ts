@@ -5,7 +5,7 @@ import type { SimulationReport } from "../../../sim/campaign/report.ts";
 import { runSingleSeed } from "../../../sim/campaign/single-run.ts";
 import { settingsOf } from "../../../sim/settings.ts";
 import { command, flag, option } from "../../shared/command.ts";
-import { UsageError, type Done } from "../../shared/result.ts";
+import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { freeText } from "../../shared/values.ts";
 import { playbackService } from "./simulate-open.ts";
 import { parseSimulationSettings } from "./simulate-settings.ts";
@@ -58,6 +58,6 @@ export const simulateCommand = command({
   },
 });
 
-function resultOf({ passed, text, json }: SimulationReport): Done {
+function resultOf({ passed, text, json }: SimulationReport): FinishedResult {
   return { kind: "done", exitCode: passed ? 0 : 1, output: { stdout: text, stderr: null, json } };
 }

@@ -2,7 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isForServers } from "../../../auth/identity.ts";
+import { isPeerCertificate } from "../../../auth/identity.ts";
 import { replacedPath } from "../../../frontend/supervisor/stopped-servers.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
 import { integer } from "../../../base/config/value-reader.ts";
@@ -11,7 +11,7 @@ import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.t
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { createCa, createCertificate, type Certificate, type Subject } from "../../shared/certificates.ts";
 import { argument, command, option } from "../../shared/command.ts";
-import { done, type CommandResult } from "../../shared/result.ts";
+import { done, type CliResult } from "../../shared/result.ts";
 import { clientName, directoryPath, hostList } from "../../shared/values.ts";
 
 const CA_DIRECTORY = "ca";
@@ -79,12 +79,12 @@ export const certCaCommand = command({
   },
 });
 
-async function create(directory: string, subject: Subject): Promise<CommandResult> {
+async function create(directory: string, subject: Subject): Promise<CliResult> {
   const fs = new OsFileSystem();
   const old = await certificateIn(fs, directory);
   // Never overwrite a server certificate with a client's: running servers would reload it and lose their peer
   // connections.
-  if (old !== null && isForServers(old) && subject.hosts.length === 0) {
+  if (old !== null && isPeerCertificate(old) && subject.hosts.length === 0) {
     throw new RaftKvError(
       "failedPrecondition",
       `${directory}/ has the certificate of a server: choose another name`,

@@ -5,7 +5,7 @@ import { oneOf } from "../../../base/config/value-reader.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
-import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, rangeFields } from "../../shared/keys.ts";
+import { argumentBytes, BASE64_OPTION, keyToJson, keyToText, keyOrPrefixFields } from "../../shared/keys.ts";
 import { done, UsageError } from "../../shared/result.ts";
 import { renderTable } from "../../shared/table.ts";
 import { authName, utf8Text } from "../../shared/values.ts";
@@ -129,7 +129,7 @@ function selectedRange(text: string, { prefix, "range-end": end, base64 }: Range
   if (prefix && end !== null) throw new UsageError("--prefix and --range-end exclude each other");
   if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");
   const key = argumentBytes(text, base64);
-  return { range_end: argumentBytes(end ?? "", base64), ...rangeFields(key, prefix) };
+  return { range_end: argumentBytes(end ?? "", base64), ...keyOrPrefixFields(key, prefix) };
 }
 
 function describeKeys({ key, range_end: end }: KeyRange): string {

@@ -1,22 +1,26 @@
 /** What Bitnami's entry script does for a container: its variables, its configuration file and its user. */
 import { existsSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { decodeText } from "../../../base/text-encoding.ts";
+import { decodeTextFile } from "../../../base/text-encoding.ts";
 import { UsageError } from "../../shared/result.ts";
-import type { Environment } from "../flags.ts";
-import { contentOf } from "../secrets.ts";
+import type { EnvVariables } from "../flags.ts";
+import { readSecretFlagFile } from "../secrets.ts";
 import { isOnVolume, type Container } from "./container.ts";
 
 export const BITNAMI_DATA = "bitnami/etcd/data";
 const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
-const USER = 1001;
+const BITNAMI_UID = 1001;
 
 /** These variables name a file with the value of another one. ETCD_ROOT_PASSWORD_FILE works outside the image, too. */
-const IN_FILE =
+const FILE_VARIABLE =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
 
 /** Returns the environment with etcd's variables in place of Bitnami's. Throws UsageError. */
-export function translated(args: readonly string[], given: Environment, container: Container): Environment {
+export function translateBitnamiEnv(
+  args: readonly string[],
+  given: EnvVariables,
+  container: Container,
+): EnvVariables {
   const {
     ETCD_START_FROM_SNAPSHOT: restores,
     ETCD_INIT_SNAPSHOTS_DIR: snapshots,
@@ -49,16 +53,19 @@ export function translated(args: readonly string[], given: Environment, containe
 }
 
 /** Replaces NAME_FILE and ETCD_CFG_NAME, which win over the plain variable. */
-function withPlainNames(given: Environment): Record<string, string | undefined> {
+function withPlainNames(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
-    const isInFile = IN_FILE.test(name);
+    const isInFile = FILE_VARIABLE.test(name);
     const plain = isInFile
       ? name.replace(/_FILE$/, "")
       : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
     if (plain === name || !value) continue;
     environment.delete(name);
-    environment.set(plain, isInFile ? decodeText(contentOf(value, name)).replace(/[\r\n]+$/, "") : value);
+    environment.set(
+      plain,
+      isInFile ? decodeTextFile(readSecretFlagFile(value, name)).replace(/[\r\n]+$/, "") : value,
+    );
   }
   return Object.fromEntries(environment);
 }
@@ -72,6 +79,6 @@ export function userFor(directory: string): number {
   if (existsSync(directory)) return statSync(directory).uid;
   if (!existsSync(dirname(directory))) return userFor(dirname(directory));
   const { uid, gid, mode } = statSync(dirname(directory));
-  const isWritable = uid === USER || (mode & (gid === 0 ? 0o020 : 0o002)) !== 0;
-  return isWritable ? USER : 0;
+  const isWritable = uid === BITNAMI_UID || (mode & (gid === 0 ? 0o020 : 0o002)) !== 0;
+  return isWritable ? BITNAMI_UID : 0;
 }

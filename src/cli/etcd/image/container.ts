@@ -1,7 +1,7 @@
 /** The files and volumes of a container from the target "etcd" of the Containerfile. */
 import { readdirSync, readFileSync, realpathSync } from "node:fs";
 import { basename, dirname, join } from "node:path";
-import type { Environment } from "../flags.ts";
+import type { EnvVariables } from "../flags.ts";
 
 export interface Container {
   /** The container's root directory: "/", except in tests. */
@@ -11,7 +11,7 @@ export interface Container {
 }
 
 /** Returns the container's root and volumes; null outside RaftKV's etcd-compatible image. */
-export function containerOf({ RAFTKV_IMAGE_ROOT: root }: Environment): Container | null {
+export function containerOf({ RAFTKV_IMAGE_ROOT: root }: EnvVariables): Container | null {
   if (!root) return null;
   const points = readFileSync("/proc/self/mountinfo", "utf8")
     .split("\n")

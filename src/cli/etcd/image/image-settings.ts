@@ -5,24 +5,24 @@
 import { join, resolve } from "node:path";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { UsageError } from "../../shared/result.ts";
-import type { Flags, Settings } from "../flag-table.ts";
-import { dataDirectoryOf, readFlags, type Environment } from "../flags.ts";
+import type { EtcdFlags, Settings } from "../flag-table.ts";
+import { dataDirectoryOf, readFlags, type EnvVariables } from "../flags.ts";
 import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { executeAgain } from "../../shared/execute-again.ts";
-import { BITNAMI_DATA, translated, userFor } from "./bitnami.ts";
+import { BITNAMI_DATA, translateBitnamiEnv, userFor } from "./bitnami.ts";
 import { containerOf, isOnVolume, isUsed, type Container } from "./container.ts";
 
 /** Where to look for NAME.etcd: the working directories of other etcd images, and the volume in etcd's manual. */
-const PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
+const DATA_DIR_PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
 
 /** Parses etcd's settings. In the image, also translates Bitnami's variables and picks the data directory. Throws UsageError. */
-export function readSettings(
+export function readEtcdSettings(
   args: readonly string[],
-  environment: Environment,
+  environment: EnvVariables,
   container: Container | null = containerOf(environment),
 ): Settings {
   if (container === null || args.some((arg) => /^--?version$/.test(arg))) return readFlags(args, environment);
-  const settings = readFlags(args, translated(args, environment, container));
+  const settings = readFlags(args, translateBitnamiEnv(args, environment, container));
   const directory = chooseDirectory(settings, container);
   const ignored = new Map(settings.ignored);
   if (settings.flags["data-dir"] !== null && directory !== dataDirectoryOf(settings.flags))
@@ -45,7 +45,7 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
     ];
     return meant.find(isUsed) ?? meant.find(isKept) ?? own;
   }
-  const named = PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
+  const named = DATA_DIR_PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
   const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA)])];
   const [used, other] = candidates.filter(isUsed);
   if (other !== undefined)
@@ -54,7 +54,7 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
 }
 
 /** Drops from root to Bitnami's user if the data is in Bitnami's directory. The image starts as root, like etcd's. */
-export function takeImageUser(flags: Flags): void {
+export function switchToImageUser(flags: EtcdFlags): void {
   const container = containerOf(process.env);
   const directory = dataDirectoryOf(flags);
   if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA))
@@ -70,7 +70,7 @@ export function takeImageUser(flags: Flags): void {
   executeAgain(MEMBER_SETTINGS);
 }
 
-export function warnOfMissingVolume(flags: Flags): void {
+export function warnOfMissingVolume(flags: EtcdFlags): void {
   const container = containerOf(process.env);
   const directory = dataDirectoryOf(flags);
   if (container === null || isOnVolume(container, directory)) return;

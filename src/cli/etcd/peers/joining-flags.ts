@@ -1,14 +1,14 @@
 /** Checks the flags of members that join by themselves, and adds what they imply. */
 import { UsageError } from "../../shared/result.ts";
-import type { Flags } from "../flag-table.ts";
+import type { EtcdFlags } from "../flag-table.ts";
 import { parseOrder } from "../../../server/lifecycle/model/order.ts";
 
-const BARE_FORCE =
+const FORCE_IGNORED_REASON =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
   "Use --replace-cluster ID@TERM:force:NAME: a member without a leader logs the value";
 
 /** Validates the --auto-join flags, and returns them with the flags that they imply. Throws UsageError. */
-export function withJoiningFlags(given: Flags): Flags {
+export function withJoiningFlags(given: EtcdFlags): EtcdFlags {
   const flags = { ...given, "auto-join": given["auto-join"] || given["stateful-set"] !== null };
   const problem = peersProblem(flags) ?? orderProblem(flags);
   if (problem !== null) throw new UsageError(problem);
@@ -16,10 +16,16 @@ export function withJoiningFlags(given: Flags): Flags {
 }
 
 /** Returns the flags that --auto-join leaves without effect, and why. */
-export function overruled(given: Flags): readonly (readonly [name: string, reason: string])[] {
+export function flagsIgnoredByAutoJoin(
+  given: EtcdFlags,
+): readonly (readonly [name: string, reason: string])[] {
   const chooses = "with --auto-join, a member finds out by itself whether it bootstraps, joins or rejoins";
   const rows = [
-    [given["force-new-cluster"] && !orderOf(given).includes(":force:"), "force-new-cluster", BARE_FORCE],
+    [
+      given["force-new-cluster"] && !recoveryOrderOf(given).includes(":force:"),
+      "force-new-cluster",
+      FORCE_IGNORED_REASON,
+    ],
     [given["initial-cluster-state"] === "existing", "initial-cluster-state", chooses],
     [given.rejoin, "rejoin", chooses],
   ] as const;
@@ -27,14 +33,14 @@ export function overruled(given: Flags): readonly (readonly [name: string, reaso
 }
 
 /** Returns the recovery order that --replace-cluster, --survivor and --restore express, such as "ID:restore"; "" for none. */
-export function orderOf({ "replace-cluster": cluster, survivor, restore }: Flags): string {
+export function recoveryOrderOf({ "replace-cluster": cluster, survivor, restore }: EtcdFlags): string {
   if (cluster === null) return "";
   if (parseOrder(cluster) !== null) return cluster;
   if (survivor !== null) return `${cluster}:force:${survivor}`;
   return `${cluster}:${restore === null ? "empty" : "restore"}`;
 }
 
-function peersProblem(flags: Flags): string | null {
+function peersProblem(flags: EtcdFlags): string | null {
   const { "initial-cluster": listed, "discovery-srv": domain, "stateful-set": statefulSet } = flags;
   const pattern = listed?.[0].pattern;
   if (!flags["auto-join"])
@@ -48,13 +54,13 @@ function peersProblem(flags: Flags): string | null {
   return null;
 }
 
-function orderProblem(flags: Flags): string | null {
+function orderProblem(flags: EtcdFlags): string | null {
   const { "replace-cluster": cluster, survivor, restore } = flags;
   if (cluster === null) return survivor === null ? null : "--survivor needs --replace-cluster ID@TERM";
   if (!flags["auto-join"]) return "--replace-cluster needs --auto-join";
   if (survivor !== null && parseOrder(cluster) !== null)
     return `--replace-cluster ${cluster} is a whole order: remove --survivor`;
-  const kind = parseOrder(orderOf(flags))?.kind;
+  const kind = parseOrder(recoveryOrderOf(flags))?.kind;
   if (kind === "force" && restore !== null)
     return "a survivor and --restore exclude each other: the data comes from a member, or from a backup";
   if (kind === "empty" && restore !== null) return "the order :empty and --restore exclude each other";

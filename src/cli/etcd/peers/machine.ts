@@ -4,13 +4,13 @@ import { isOfThisMachine } from "../../../net/dialing/own-hosts.ts";
 import { SystemNames } from "../../../net/dialing/system-names.ts";
 
 /** The host name, addresses and DNS lookups with which a member identifies itself among its peers. */
-export interface Machine extends Pick<SystemNames, "targetsOf"> {
+export interface LocalHost extends Pick<SystemNames, "targetsOf"> {
   readonly hostName: string;
   addressesOf(host: string): Promise<readonly string[]>;
   hasAddress(ip: string): boolean;
 }
 
-export function thisMachine(): Machine {
+export function thisMachine(): LocalHost {
   return {
     hostName: hostname().toLowerCase(),
     targetsOf: (service) => new SystemNames().targetsOf(service),

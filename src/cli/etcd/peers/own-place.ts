@@ -13,14 +13,14 @@ import { makeDirectoryDurably, replaceFile } from "../../../engine/storage/fs/du
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import type { AutoJoin } from "../../../server/lifecycle/model/platform.ts";
 import { UsageError } from "../../shared/result.ts";
-import type { Flags, Settings } from "../flag-table.ts";
+import type { EtcdFlags, Settings } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
 import { hasData } from "../initial-cluster.ts";
-import { isWildcard, shortName, thisMachine, type Machine } from "./machine.ts";
+import { isWildcard, shortName, thisMachine, type LocalHost } from "./machine.ts";
 import {
-  checkFounders,
-  foundersIn,
+  checkInitialMembers,
+  initialMemberUrls,
   listedPeers,
   memberNamed,
   patternPeers,
@@ -32,20 +32,20 @@ const RETRY_MS = 2000;
 /** A file in the data directory that caches the URL of the member's SRV record, so that a restart needs no DNS. */
 const RECORD_FILE = "raftkv-srv-record";
 
-export interface Place {
+export interface DiscoveredIdentity {
   /** The flags, completed with the discovered name, URLs and initial cluster. */
-  readonly flags: Flags;
+  readonly flags: EtcdFlags;
   /** This member and its peers; null if no discovery was needed. */
   readonly found: Pick<AutoJoin, "self" | "peers"> | null;
 }
 
-/** Retries `findPlace` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
-export async function waitForPlace(settings: Settings, stop: AbortSignal): Promise<Place> {
+/** Retries `discoverIdentity` until DNS answers or `stop` is aborted, and caches the member's SRV record. */
+export async function waitForIdentity(settings: Settings, stop: AbortSignal): Promise<DiscoveredIdentity> {
   for (; ; await Bun.sleep(RETRY_MS)) {
     try {
-      const place = await findPlace(settings);
-      await keepRecord(place);
-      return place;
+      const identity = await discoverIdentity(settings);
+      await cacheSrvRecord(identity);
+      return identity;
     } catch (error) {
       if (stop.aborted || !(error instanceof RaftKvError && error.code === "unavailable")) throw error;
       createLogger("server").warn("waiting for the records of --discovery-srv", { reason: error.message });
@@ -54,16 +54,20 @@ export async function waitForPlace(settings: Settings, stop: AbortSignal): Promi
 }
 
 /** Discovers the member's name and URLs without writing files. Rejects with UsageError, or "unavailable" while DNS lacks them. */
-export async function findPlace(given: Settings, machine: Machine = thisMachine()): Promise<Place> {
+export async function discoverIdentity(
+  given: Settings,
+  machine: LocalHost = thisMachine(),
+): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
   // The directory must not follow the host name, which can change.
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
-  if (domain !== null && listed === null) return placeInDns(settings, machine);
+  if (domain !== null && listed === null) return identityFromDns(settings, machine);
   if (!joins || listed === null) return { flags: given.flags, found: null };
-  checkFounders(foundersIn(listed));
+  checkInitialMembers(initialMemberUrls(listed));
   const [{ pattern }] = listed;
-  const own = pattern === undefined ? inList(settings, listed, machine) : inPattern(settings, pattern);
+  const own =
+    pattern === undefined ? ownUrlFromList(settings, listed, machine) : ownUrlFromPattern(settings, pattern);
   checkReachable(settings, own);
   const peers = pattern === undefined ? listedPeers(async () => listed) : patternPeers(pattern, listed);
   return { flags: withUrls(settings, own), found: { self: peerNameOf(own), peers } };
@@ -80,7 +84,7 @@ function checkReachable({ flags, sources }: Settings, own: ServerUrl): void {
     );
 }
 
-function inPattern({ flags }: Settings, pattern: string): NamedUrl {
+function ownUrlFromPattern({ flags }: Settings, pattern: string): NamedUrl {
   const own = memberNamed(pattern, flags.name);
   if (own === null) {
     const how = "correct the pattern, or give --name";
@@ -95,7 +99,11 @@ function inPattern({ flags }: Settings, pattern: string): NamedUrl {
   return own;
 }
 
-function inList(settings: Settings, listed: readonly [NamedUrl, ...NamedUrl[]], machine: Machine): NamedUrl {
+function ownUrlFromList(
+  settings: Settings,
+  listed: readonly [NamedUrl, ...NamedUrl[]],
+  machine: LocalHost,
+): NamedUrl {
   const { name } = settings.flags;
   const named = listed.find((url) => url.name === name);
   if (named !== undefined) return named;
@@ -114,7 +122,7 @@ function inList(settings: Settings, listed: readonly [NamedUrl, ...NamedUrl[]], 
 }
 
 /** Returns the URL of a member that is not listed. If a=http://a.example:2380 is, then d is at http://d.example:2380. */
-function urlLike(other: NamedUrl, name: string, { hostName }: Machine): ServerUrl {
+function urlLike(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
   const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
   if (url === null)
@@ -122,9 +130,9 @@ function urlLike(other: NamedUrl, name: string, { hostName }: Machine): ServerUr
   return url;
 }
 
-async function placeInDns(settings: Settings, machine: Machine): Promise<Place> {
+async function identityFromDns(settings: Settings, machine: LocalHost): Promise<DiscoveredIdentity> {
   const { flags } = settings;
-  const placeAt = (url: ServerUrl, all: readonly ServerUrl[]): Place => {
+  const identityAt = (url: ServerUrl, all: readonly ServerUrl[]): DiscoveredIdentity => {
     const own = { ...url, name: flags.name };
     const peers = listedPeers(async () => namedByHosts(await srvUrls(flags, machine)));
     return {
@@ -134,23 +142,23 @@ async function placeInDns(settings: Settings, machine: Machine): Promise<Place> 
   };
   if (await hasData(dataDirectoryOf(flags))) {
     const known =
-      (await keptRecord(flags)) ??
+      (await readCachedSrvRecord(flags)) ??
       (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);
-    if (known !== undefined) return placeAt(known, []);
+    if (known !== undefined) return identityAt(known, []);
     if (!flags["auto-join"]) return { flags, found: null };
   }
   const urls = await srvUrls(flags, machine);
   const own = await ownRecord(urls, givenUrls(settings), flags, machine);
   checkReachable(settings, own);
-  return placeAt(own, urls);
+  return identityAt(own, urls);
 }
 
-async function keptRecord(flags: Flags): Promise<ServerUrl | null> {
+async function readCachedSrvRecord(flags: EtcdFlags): Promise<ServerUrl | null> {
   const bytes = await new OsFileSystem().readFile(`${dataDirectoryOf(flags)}/${RECORD_FILE}`);
   return bytes && parseUrl(Buffer.from(bytes).toString());
 }
 
-async function keepRecord({ flags, found }: Place): Promise<void> {
+async function cacheSrvRecord({ flags, found }: DiscoveredIdentity): Promise<void> {
   if (found === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
   const fs = new OsFileSystem();
   await makeDirectoryDurably(fs, dataDirectoryOf(flags));
@@ -163,7 +171,7 @@ function givenUrls({ flags, sources }: Settings): readonly ServerUrl[] {
   return flags["initial-advertise-peer-urls"] ?? listening.filter((url) => !isWildcard(url));
 }
 
-function withUrls({ flags, sources }: Settings, own: NamedUrl): Flags {
+function withUrls({ flags, sources }: Settings, own: NamedUrl): EtcdFlags {
   // For a host name, listen on all addresses: it may not resolve yet, or only to 127.0.1.1.
   const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };
   const reachable = (url: ServerUrl): ServerUrl => (isWildcard(url) ? { ...url, host: own.host } : url);

@@ -10,14 +10,14 @@ export function peerNameOf(url: NamedUrl): PeerName {
 }
 
 /** Returns the first URL of each member. They are sorted, so that members agree on their ids in whichever order their flags list them. */
-export function foundersIn(urls: readonly NamedUrl[]): readonly NamedUrl[] {
+export function initialMemberUrls(urls: readonly NamedUrl[]): readonly NamedUrl[] {
   return urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))
     .toSorted((a, b) => ((a.sortKey ?? a.name) < (b.sortKey ?? b.name) ? -1 : 1));
 }
 
 /** Throws UsageError if there are too many initial members, or two share a URL. */
-export function checkFounders(founders: readonly NamedUrl[]): void {
+export function checkInitialMembers(founders: readonly NamedUrl[]): void {
   if (founders.length > MAX_MEMBERS || new Set(founders.map(formatAddress)).size < founders.length)
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
@@ -25,7 +25,7 @@ export function checkFounders(founders: readonly NamedUrl[]): void {
 /** Returns a PeerList for explicit URLs, which have no ordinals. */
 export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList {
   return {
-    founders: async () => foundersIn(await urls()).map(peerNameOf),
+    initialMembers: async () => initialMemberUrls(await urls()).map(peerNameOf),
     at: () => null,
     ordinalOf: () => null,
   };

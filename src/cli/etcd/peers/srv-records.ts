@@ -8,15 +8,15 @@ import {
 } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
-import type { Flags } from "../flag-table.ts";
+import type { EtcdFlags } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
-import { shortName, type Machine } from "./machine.ts";
+import { shortName, type LocalHost } from "./machine.ts";
 
 /**
  * Looks up the peer URLs. Rejects with RaftKvError "unavailable" if there are none or either lookup fails, because a
  * partial list could bootstrap a second cluster.
  */
-export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly ServerUrl[]> {
+export async function srvUrls(flags: EtcdFlags, machine: LocalHost): Promise<readonly ServerUrl[]> {
   const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
   const secure = `_etcd-server-ssl${suffix}._tcp.${flags["discovery-srv"]}`;
   const plain = `_etcd-server${suffix}._tcp.${flags["discovery-srv"]}`;
@@ -48,7 +48,7 @@ export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
 }
 
 /** Returns the --initial-cluster value that is equivalent to the SRV records, for the member `own`. */
-export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Flags["initial-cluster"] {
+export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): EtcdFlags["initial-cluster"] {
   const [first, ...further] = Array.from(urls, (url) => {
     const address = formatAddress(url);
     return { ...url, name: address === formatAddress(own) ? own.name : address, sortKey: address };
@@ -63,8 +63,8 @@ export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Fla
 export async function ownRecord(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
-  flags: Flags,
-  machine: Machine,
+  flags: EtcdFlags,
+  machine: LocalHost,
 ): Promise<ServerUrl> {
   const isNamed = (url: ServerUrl): boolean =>
     given.length > 0
@@ -81,7 +81,7 @@ export async function ownRecord(
 async function recordsByIp(
   urls: readonly ServerUrl[],
   given: readonly ServerUrl[],
-  machine: Machine,
+  machine: LocalHost,
 ): Promise<readonly ServerUrl[]> {
   const resolve = async ({ host, port }: ServerUrl): Promise<readonly HostAndPort[]> =>
     (await machine.addressesOf(host)).map((ip) => ({ host: ip, port }));

@@ -10,7 +10,7 @@ import { directoryPath, filePath, freeText } from "../values.ts";
 import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 /** Reads a directory or an s3:// URL. Other or mistyped URLs are refused, because they would become local directories. */
-export const archiveLocation: ValueReader<string> = {
+export const archiveLocationReader: ValueReader<string> = {
   expected: "a directory or s3://BUCKET/PREFIX",
   read(text) {
     if (/^s3:\/\/\w[\w.-]*(?:\/|$)/i.test(text)) return `s3${text.slice(2).replace(/\/+$/, "")}`;
@@ -23,7 +23,7 @@ const regionName: ValueReader<string> = {
   read: (text) => (/^[a-z\d][a-z\d-]*$/i.test(text) ? text : null),
 };
 
-export const ARCHIVE = argument(archiveLocation, "The archive: a directory, or s3://BUCKET/PREFIX");
+export const ARCHIVE = argument(archiveLocationReader, "The archive: a directory, or s3://BUCKET/PREFIX");
 
 export const ARCHIVE_OPTIONS = {
   "archive-key": option("FILE", filePath, "The key that encrypts the archive, as age-keygen writes it"),

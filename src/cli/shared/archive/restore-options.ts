@@ -4,16 +4,21 @@ import { setTimeout } from "node:timers/promises";
 import type { ArchivePoint } from "../../../backup/archive/choice.ts";
 import { awaitCoverage } from "../../../backup/archive/quiet-time.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
-import type { ArchiveReading } from "../../../backup/archive/replay.ts";
+import type { ArchiveReadContext } from "../../../backup/archive/replay.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { option, type ValuesOf } from "../command.ts";
-import type { LiveLine } from "../live-line.ts";
+import type { ProgressLine } from "../live-line.ts";
 import { UsageError } from "../result.ts";
 import { printRemark } from "../terminal.ts";
 import { pastPoint } from "../values.ts";
-import { ARCHIVE_OPTIONS, archiveLocation, givenS3Flag, openArchiveObjects } from "./archive-options.ts";
+import {
+  ARCHIVE_OPTIONS,
+  archiveLocationReader,
+  givenS3Flag,
+  openArchiveObjects,
+} from "./archive-options.ts";
 
 export const FROM_CLUSTER = option(
   "ID",
@@ -80,7 +85,7 @@ export function restoredArchiveOf(
 ): ArchiveSource | null {
   // An S3 flag with a local path fails only when the archive is opened, so that a member that has data still starts.
   if (path !== null && givenS3Flag(values) !== null)
-    return archiveSourceOf(archiveLocation.read(path) ?? path, values);
+    return archiveSourceOf(archiveLocationReader.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);
   const found = path === null ? undefined : kindOf(path);
   if (path === null || path === "-" || found === "file") {
@@ -90,9 +95,9 @@ export function restoredArchiveOf(
     );
   }
   if (found === "missing" && given === undefined && !/^[a-z][a-z\d+.-]+:\//i.test(path)) return null;
-  const location = archiveLocation.read(path);
+  const location = archiveLocationReader.read(path);
   if (location === null)
-    throw new UsageError(`${path} is not a snapshot file, and not ${archiveLocation.expected}`);
+    throw new UsageError(`${path} is not a snapshot file, and not ${archiveLocationReader.expected}`);
   return archiveSourceOf(location, values);
 }
 
@@ -106,7 +111,10 @@ function kindOf(path: string): "file" | "directory" | "missing" {
 }
 
 /** Returns how a command reads an archive: it shows its progress, and ends at Ctrl-C. */
-export function commandReading(line: LiveLine, signal?: AbortSignal): Omit<ArchiveReading, "store"> {
+export function commandReadContext(
+  line: ProgressLine,
+  signal?: AbortSignal,
+): Omit<ArchiveReadContext, "store"> {
   return {
     directory: spoolDirectory(),
     onProgress(text) {

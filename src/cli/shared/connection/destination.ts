@@ -4,17 +4,17 @@ import { loadFrontendPort } from "../../../base/config/config.ts";
 import { clientFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { checkHttps, type CommonValues, type GivenOptions } from "../command.ts";
-import type { GivenUser } from "../password.ts";
+import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { reachableAddresses } from "../values.ts";
 import { etcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
 
-export interface Destination {
+export interface ConnectionTarget {
   readonly addresses: readonly string[];
   /** The TLS files; null for plaintext. */
   readonly tlsFiles: TlsFiles | null;
   /** The user to log in as, or null. */
-  readonly user: GivenUser | null;
+  readonly user: LoginOptions | null;
 }
 
 /** The system CA bundles of Debian, Red Hat, and Alpine or macOS. */
@@ -25,10 +25,10 @@ const SYSTEM_CAS: readonly string[] = [
 ];
 
 /** Resolves the addresses, TLS files and user from options and variables. Rejects with UsageError or RaftKvError. */
-export async function destinationOf(
+export async function connectionTargetOf(
   values: Pick<CommonValues, "given" | "httpsOption">,
   usesVariables: boolean = true,
-): Promise<Destination> {
+): Promise<ConnectionTarget> {
   const { given } = values;
   if ("address" in given && "endpoints" in given)
     throw new UsageError("--address and --endpoints exclude each other");
@@ -65,7 +65,7 @@ export function tlsFilesOf(
   return { ca, cert, key };
 }
 
-function userOf(given: GivenOptions, { user, password }: EtcdctlVariables): GivenUser | null {
+function userOf(given: GivenOptions, { user, password }: EtcdctlVariables): LoginOptions | null {
   const { user: typed, "password-file": passwordFile = null } = given;
   if (typed !== undefined) {
     const isItsPassword = user === undefined ? !typed.includes(":") : user === typed;

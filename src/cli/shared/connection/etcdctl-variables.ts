@@ -30,14 +30,14 @@ export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVari
   const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
   if (Object.keys(variables).length === 0 || "address" in given) return {};
   const usesDiscovery = variables.endpoints === undefined && Boolean(process.env["ETCDCTL_DISCOVERY_SRV"]);
-  if (usesDiscovery) return ignored("ETCDCTL_DISCOVERY_SRV is not supported");
+  if (usesDiscovery) return ignoreVariables("ETCDCTL_DISCOVERY_SRV is not supported");
   if (given["endpoints"] !== undefined) {
     const meant = addressesIn(variables.endpoints ?? given["endpoints"]);
     const other = addressesIn(given["endpoints"]).find((address) => !meant.includes(address));
-    return other === undefined ? variables : ignored(`${other} is not in ETCDCTL_ENDPOINTS`);
+    return other === undefined ? variables : ignoreVariables(`${other} is not in ETCDCTL_ENDPOINTS`);
   }
-  const sign = await signOfFrontend(given);
-  if (sign !== null) return ignored(`${sign}. To use them, give --endpoints`);
+  const sign = await localFrontendHint(given);
+  if (sign !== null) return ignoreVariables(`${sign}. To use them, give --endpoints`);
   const { endpoints = DEFAULT_ENDPOINT } = variables;
   const addresses = reachableAddresses.read(endpoints);
   if (addresses === null) {
@@ -49,7 +49,7 @@ export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVari
   return { ...variables, endpoints };
 }
 
-async function ignored(why: string): Promise<EtcdctlVariables> {
+async function ignoreVariables(why: string): Promise<EtcdctlVariables> {
   await printRemark(`ignoring the ETCDCTL_ variables, because ${why}`);
   return {};
 }
@@ -59,7 +59,7 @@ function addressesIn(endpoints: string): readonly string[] {
 }
 
 /** Resolves to why the command is meant for the local frontend; null: nothing suggests that. */
-async function signOfFrontend(given: GivenOptions): Promise<string | null> {
+async function localFrontendHint(given: GivenOptions): Promise<string | null> {
   const option = OWN_OPTIONS.find((name) => name in given);
   if (option !== undefined) return `--${option} is given`;
   if (process.env["RAFTKV_PASSWORD"]) return "RAFTKV_PASSWORD is set";

@@ -50,7 +50,7 @@ const SECRET = 4;
 const START = 5;
 const END = 6;
 const HAS_NO_END = 7;
-const GRANTED = 8;
+const ACCESS_FIELD = 8;
 
 export function encodeAuthChange(change: AuthChange): Buffer {
   const { range = null } = "range" in change ? change : {};
@@ -62,7 +62,7 @@ export function encodeAuthChange(change: AuthChange): Buffer {
     [START, range?.start ?? ""],
     [END, range?.end ?? ""],
     [HAS_NO_END, Number(range?.end === null)],
-    [GRANTED, "access" in change ? ACCESS.indexOf(change.access) : 0],
+    [ACCESS_FIELD, "access" in change ? ACCESS.indexOf(change.access) : 0],
   ]);
 }
 
@@ -83,7 +83,7 @@ export function decodeAuthChange(cursor: MessageCursor): AuthChange {
     else if (tag === bytesTag(START)) start = cursor.byteString();
     else if (tag === bytesTag(END)) end = cursor.byteString();
     else if (tag === integerTag(HAS_NO_END)) hasNoEnd = cursor.integer() !== 0;
-    else if (tag === integerTag(GRANTED)) accessAt = cursor.integer();
+    else if (tag === integerTag(ACCESS_FIELD)) accessAt = cursor.integer();
     else cursor.skip(tag & 7);
   }
   const [kind, access] = [KINDS[kindAt], ACCESS[accessAt]];

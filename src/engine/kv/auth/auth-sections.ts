@@ -20,7 +20,7 @@ export type AuthSection = (typeof AUTH_SECTIONS)[number];
 type Item = readonly (string | number | null)[];
 
 /** How many values an item of a section has. */
-const WIDTHS: Readonly<Record<AuthSection, number>> = {
+const VALUES_PER_ITEM: Readonly<Record<AuthSection, number>> = {
   auth: 2,
   roles: 1,
   permissions: 4,
@@ -60,7 +60,7 @@ export class AuthLoader {
 
   /** Adds the content of the next section. Returns false if it is refused. */
   add(section: AuthSection, values: readonly unknown[]): boolean {
-    const width = WIDTHS[section];
+    const width = VALUES_PER_ITEM[section];
     if (values.length % width !== 0) return false;
     for (let at = 0; at < values.length; at += width) {
       if (!this.#addItem(section, values.slice(at, at + width))) return false;

@@ -27,7 +27,7 @@ export type AuthRefusal =
   /** The change would delete the root user or role, or revoke that role from root, while authentication is enabled. */
   | "rootNeeded";
 
-interface Content {
+interface AuthContent {
   /** The auth revision. It starts at 1 and grows with each change. */
   readonly revision: number;
   /** Signs the tokens of users. null: authentication is not enabled. */
@@ -48,10 +48,10 @@ interface Rights {
  */
 export const NO_TOKEN_KEY = "none";
 
-const NOTHING: Content = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
+const INITIAL_CONTENT: AuthContent = { revision: 1, tokenKey: null, users: new Map(), roles: new Map() };
 
 /** Users, roles, and whether authentication is enabled. The state is immutable, so a snapshot needs no copy. */
-export class AuthState implements Content {
+export class AuthState implements AuthContent {
   readonly revision: number;
   readonly tokenKey: string | null;
   readonly users: ReadonlyMap<ByteString, User>;
@@ -59,7 +59,7 @@ export class AuthState implements Content {
   /** A lazily filled cache of each user's merged permissions. */
   readonly #rights = new Map<ByteString, Rights>();
 
-  constructor({ revision, tokenKey, users, roles }: Content = NOTHING) {
+  constructor({ revision, tokenKey, users, roles }: AuthContent = INITIAL_CONTENT) {
     this.revision = revision;
     this.tokenKey = tokenKey;
     this.users = users;
@@ -68,7 +68,7 @@ export class AuthState implements Content {
 
   /** Whether there has never been a change. */
   get isInitial(): boolean {
-    return this.revision === NOTHING.revision;
+    return this.revision === INITIAL_CONTENT.revision;
   }
 
   get isEnabled(): boolean {
@@ -83,11 +83,11 @@ export class AuthState implements Content {
   /** Returns whether the user may read, or write, every key of the range. */
   permits(user: ByteString, access: "read" | "write", range: KeyRange): boolean {
     const rights = this.#rightsOf(user);
-    return rights.isRoot || rights[access].include(range);
+    return rights.isRoot || rights[access].covers(range);
   }
 
   /** Returns the state after a change, or why the change is refused. */
-  after(change: AuthChange): AuthState | AuthRefusal {
+  withChange(change: AuthChange): AuthState | AuthRefusal {
     switch (change.kind) {
       case "enable":
         if (this.isEnabled) return this;
@@ -103,7 +103,7 @@ export class AuthState implements Content {
       case "revokePermission": {
         const permissions = this.roles.get(change.role);
         if (permissions === undefined) return "roleNotFound";
-        const others = permissions.filter(({ range }) => !isSame(range, change.range));
+        const others = permissions.filter(({ range }) => !isSameRange(range, change.range));
         if (change.kind === "grantPermission") {
           const { range, access } = change;
           return this.#withRole(change.role, [...others, { range, access }].toSorted(byRange));
@@ -112,11 +112,11 @@ export class AuthState implements Content {
         return isMissing ? "permissionNotGranted" : this.#withRole(change.role, others);
       }
       default:
-        return this.#afterChangeOfUser(change);
+        return this.#withUserChange(change);
     }
   }
 
-  #afterChangeOfUser(change: Extract<AuthChange, { readonly user: ByteString }>): AuthState | AuthRefusal {
+  #withUserChange(change: Extract<AuthChange, { readonly user: ByteString }>): AuthState | AuthRefusal {
     const { kind, user: name } = change;
     const user = this.users.get(name);
     if (kind === "addUser") {
@@ -174,7 +174,7 @@ export class AuthState implements Content {
     return this.#with({ roles: new Map(this.roles).set(name, permissions) });
   }
 
-  #with(changed: Partial<Content>): AuthState {
+  #with(changed: Partial<AuthContent>): AuthState {
     const { revision, tokenKey, users, roles } = this;
     return new AuthState({ tokenKey, users, roles, ...changed, revision: revision + 1 });
   }
@@ -196,7 +196,7 @@ export class AuthState implements Content {
   }
 }
 
-function isSame(a: KeyRange, b: KeyRange): boolean {
+function isSameRange(a: KeyRange, b: KeyRange): boolean {
   return a.start === b.start && a.end === b.end;
 }
 

@@ -2,7 +2,7 @@
 import { unreachable } from "../../../base/assert.ts";
 import { singleKey, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
-import type { Operation } from "../txn/transaction.ts";
+import type { KvOperation } from "../txn/transaction.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 
 /** A right that a call needs besides the right to call its method. "root": the caller must have the role root. */
@@ -15,7 +15,7 @@ export type LeaseStore = Pick<StoreReader, "leases">;
  * covered, because rechecking a large lease for every put takes seconds.
  */
 export function* permissionsOfOperation(
-  operation: Operation,
+  operation: KvOperation,
   store: LeaseStore,
   checked?: Set<LeaseId>,
 ): Generator<RequiredPermission, void, undefined> {
@@ -30,7 +30,7 @@ export function* permissionsOfOperation(
       if (checked?.has(lease)) return;
       checked?.add(lease);
       // Attaching a key to a lease needs write access to all keys of the lease, because revoking it deletes them all.
-      return yield* writingKeysOf(lease, store);
+      return yield* permissionsOfLease(lease, store);
     }
     case "delete": {
       const { range, wantsFormer } = operation;
@@ -51,7 +51,7 @@ export function* permissionsOfOperation(
 }
 
 /** Yields write access to each key of a lease, which a user needs to revoke or renew the lease. */
-export function* writingKeysOf(
+export function* permissionsOfLease(
   lease: LeaseId,
   { leases }: LeaseStore,
 ): Generator<RequiredPermission, void, undefined> {

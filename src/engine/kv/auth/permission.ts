@@ -28,7 +28,7 @@ export class PermittedKeys {
   }
 
   /** Returns whether every key of the range is covered. An empty range needs a right to its first key, too. */
-  include({ start, end }: KeyRange): boolean {
+  covers({ start, end }: KeyRange): boolean {
     const ranges = this.#ranges;
     const range = ranges[firstWhere(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
     return range !== undefined && isInRange(start, range) && !isBefore(range.end, end);

@@ -21,7 +21,7 @@ import type { Steps } from "../steps.ts";
 import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
 
-export type ChangeOutcome =
+export type StoreCommandOutcome =
   /** `result` is an OperationResult for an operation. For other commands it is etcd's encoded response, without the header. */
   | { readonly kind: "done"; readonly result: OperationResult | Buffer }
   | { readonly kind: "refused"; readonly why: CommandRefusal };
@@ -29,7 +29,7 @@ export type ChangeOutcome =
 const EMPTY = encodeMessage([]);
 
 /** Applies the command at log index `index` to the store. The caller must `commit` the store. */
-export function* change(
+export function* applyStoreCommand(
   store: RevisionStore,
   command: Exclude<
     Command,
@@ -37,7 +37,7 @@ export function* change(
   >,
   index: number,
   clusterVersion: number,
-): Steps<ChangeOutcome> {
+): Steps<StoreCommandOutcome> {
   const pace = store.newPace();
   switch (command.kind) {
     case "operation": {
@@ -92,7 +92,7 @@ function grantLease(
   { lease, ttlSeconds }: GrantLeaseCommand,
   index: number,
   clusterVersion: number,
-): ChangeOutcome {
+): StoreCommandOutcome {
   let id: LeaseId = lease;
   if (lease === 0n) for (id = BigInt(index); store.leases.has(id);) id += 1n;
   // Snapshots of cluster version 1 cannot store the grant index.

@@ -8,12 +8,12 @@ import { ChainWriter } from "../../../base/protobuf/chain-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
-import type { Command, PutCommand, RoutedCall, WriteIds, CommandStamp } from "./command.ts";
+import type { Command, PutCommand, RoutedCall, CommandIds, CommandStamp } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
 import { decodeOperation, writeOperation } from "../txn/transaction-codec.ts";
-import { isTransaction, type Operation } from "../txn/transaction.ts";
+import { isTransaction, type KvOperation } from "../txn/transaction.ts";
 import { parseRequestId, parseRoutedCall } from "./write-ids.ts";
-import { codecOf, INFO_CHANGE, COMMANDS, declarationOf } from "./declarations.ts";
+import { commandCodecOf, INFO_CHANGE, COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
 
 /** Protobuf field numbers. */
 const KEY = 2;
@@ -29,7 +29,7 @@ const MAX_RESULT_KEYS = 32;
 const TIME = 41;
 const AUTHOR = 42;
 
-/** The tags are precomputed, because `read` compares each field's tag with most of them. */
+/** The tags are precomputed, because `readCommand` compares each field's tag with most of them. */
 const KEY_TAG = bytesTag(KEY);
 const VALUE_TAG = bytesTag(VALUE);
 const ROUTER_ID_TAG = integerTag(ROUTER_ID);
@@ -48,17 +48,17 @@ const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
 const TIME_BYTES = 10;
 
 /** The values of the field `kind`. */
-const PUT = COMMANDS.put.number;
-const OPERATION_KIND = COMMANDS.operation.number;
-const CODECS = new Map(Object.values(COMMANDS).map(({ number, codec }) => [number, codec]));
-assert(CODECS.size === Object.keys(COMMANDS).length, "each kind of command has its own number");
+const PUT = COMMAND_DECLARATIONS.put.number;
+const OPERATION_KIND = COMMAND_DECLARATIONS.operation.number;
+const CODECS = new Map(Object.values(COMMAND_DECLARATIONS).map(({ number, codec }) => [number, codec]));
+assert(CODECS.size === Object.keys(COMMAND_DECLARATIONS).length, "each kind of command has its own number");
 
 /**
  * Limits on the commands that are cached between validation and apply. The cache has no total limit, and a decoded
  * operation can take 30 times its encoded size.
  */
-const MAX_KEPT_BYTES = 16 * 1024;
-const MAX_KEPT_PARTS = 4;
+const MAX_CACHED_BYTES = 16 * 1024;
+const MAX_CACHED_PARTS = 4;
 
 const writer = new ChainWriter();
 
@@ -90,7 +90,7 @@ export function encodeCommand(
     writer.beginField(OPERATION, before);
     writer.field(KIND, OPERATION_KIND);
   } else {
-    writer.bytes(encodeMessage(codecOf(command.kind).encode(command)));
+    writer.bytes(encodeMessage(commandCodecOf(command.kind).encode(command)));
     writer.field(KIND, declarationOf(command).number);
   }
   if (author === undefined && command.timeMs === undefined) return writer.toBuffer(0);
@@ -149,24 +149,24 @@ function readAuthor(cursor: MessageCursor): ByteString {
  * sizes: the leader has done so, and its limits may be higher than those of this server.
  */
 export function decodeCommand(bytes: Buffer): Command {
-  return read(bytes, "strings");
+  return readCommand(bytes, "strings");
 }
 
 /** Decodes a command for the state machine. The value of a put is not copied out of `bytes` until `value` is read. */
 export function decodeForApplying(bytes: Buffer): Command {
-  const command = checked.get(bytes);
-  if (command === undefined) return read(bytes, "view");
-  checked.delete(bytes);
+  const command = decodedCache.get(bytes);
+  if (command === undefined) return readCommand(bytes, "view");
+  decodedCache.delete(bytes);
   // The leader has filled in the time since it checked the command.
   if (command.timeMs === 0) command.timeMs = bytes.readDoubleLE(2);
   return command;
 }
 
 /** Caches the operations that validation has decoded, so that applying them needs no second decode. */
-const checked = new WeakMap<Buffer, Command & { timeMs?: number | undefined }>();
+const decodedCache = new WeakMap<Buffer, Command & { timeMs?: number | undefined }>();
 
 /** A put whose value is a zero-copy view of the received message. */
-export class ViewedPut implements PutCommand {
+export class ZeroCopyPut implements PutCommand {
   readonly kind = "put";
   readonly key: ByteString;
   readonly request: PutCommand["request"];
@@ -197,17 +197,18 @@ export class ViewedPut implements PutCommand {
 }
 
 /** Validates a command and returns its kind. Throws like `decodeCommand`, but creates no strings for a put. */
-export function checkCommand(bytes: Buffer): Command["kind"] {
-  const command = read(bytes, "nothing");
-  if (command.kind === "operation" && bytes.length <= MAX_KEPT_BYTES && isSimple(command.operation))
-    checked.set(bytes, command);
+export function validateEncodedCommand(bytes: Buffer): Command["kind"] {
+  const command = readCommand(bytes, "nothing");
+  if (command.kind === "operation" && bytes.length <= MAX_CACHED_BYTES && isSimple(command.operation))
+    decodedCache.set(bytes, command);
   return command.kind;
 }
 
 /** Returns the lease that a valid command revokes; null for any other command. Skips the rest without decoding it. */
 export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   const cursor = new MessageCursor(bytes);
-  if (!cursor.find(integerTag(KIND)) || cursor.integer() !== COMMANDS.revokeLease.number) return null;
+  if (!cursor.find(integerTag(KIND)) || cursor.integer() !== COMMAND_DECLARATIONS.revokeLease.number)
+    return null;
   const command = decodeCommand(bytes);
   return command.kind === "revokeLease" ? command.lease : null;
 }
@@ -217,18 +218,18 @@ export function mayChangeClusterInfo(bytes: Buffer): boolean {
   return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE));
 }
 
-function isSimple(operation: Operation): boolean {
+function isSimple(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;
   const isFlat = !success.some(isTransaction) && !failure.some(isTransaction);
-  return isFlat && compare.length + success.length + failure.length <= MAX_KEPT_PARTS;
+  return isFlat && compare.length + success.length + failure.length <= MAX_CACHED_PARTS;
 }
 
 /**
  * Decodes a command. `wanted` selects how a put's key and value are returned. Puts and operations are decoded in a
  * single pass, because they are the hot path: every member reads them twice.
  */
-function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
+function readCommand(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let key = "";
   let valueStart = 0;
   let valueLength = 0;
@@ -238,7 +239,7 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let routerId = 0;
   let routerCall = 0;
   let routerPending = 0;
-  let operation: Operation | null = null;
+  let operation: KvOperation | null = null;
   let maxResultKeys = 0;
   let timeMs: number | undefined;
   let author: ByteString | undefined;
@@ -266,7 +267,7 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   const routed = parseRoutedCall({ routerId, routerCall, routerPending });
   if (kind === PUT) {
     if (wanted === "view")
-      return new ViewedPut(
+      return new ZeroCopyPut(
         key,
         { bytes, start: valueStart, length: valueLength },
         request,
@@ -277,14 +278,14 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
     const value = wanted === "nothing" ? "" : bytes.toString("latin1", valueStart, valueStart + valueLength);
     return { kind: "put", key, value, request, routed, timeMs, author };
   }
-  if (kind !== OPERATION_KIND) return readDeclared(bytes, kind, { request, routed, timeMs, author });
+  if (kind !== OPERATION_KIND) return readWithCodec(bytes, kind, { request, routed, timeMs, author });
   if (operation === null || operation.kind === "range") throw invalid("an entry has no operation");
   if (maxResultKeys > 0)
     return { kind: "operation", operation, maxResultKeys, request, routed, timeMs, author };
   return { kind: "operation", operation, request, routed, timeMs, author };
 }
 
-function readDeclared(bytes: Buffer, kind: number, shared: WriteIds & CommandStamp): Command {
+function readWithCodec(bytes: Buffer, kind: number, shared: CommandIds & CommandStamp): Command {
   const codec = CODECS.get(kind);
   if (typeof codec !== "object") throw invalid(`entry kind ${kind} is not known to this version`);
   return { ...codec.decode(bytes, shared), ...shared };

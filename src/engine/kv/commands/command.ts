@@ -4,7 +4,7 @@ import type { AuthRefusal } from "../auth/auth-state.ts";
 import type { InfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
-import type { DeleteOperation, PutOperation, Transaction, TransactionRefusal } from "../txn/transaction.ts";
+import type { DeleteOperation, PutOperation, TxnOperation, TransactionRefusal } from "../txn/transaction.ts";
 import type { StandbyStep, StepRefusal } from "../standby/standby-step.ts";
 
 /** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
@@ -32,14 +32,14 @@ export interface CommandStamp {
 }
 
 /** Sets one key. Its log encoding is more compact than that of an OperationCommand. */
-export interface PutCommand extends Write, WriteIds {
+export interface PutCommand extends Write, CommandIds {
   readonly kind: "put";
   /** A zero-copy view of `value`, if one is available. */
   readonly valueBytes?: ByteRange;
 }
 
 /** Sets several keys atomically. */
-export interface PutManyCommand extends WriteIds {
+export interface PutManyCommand extends CommandIds {
   readonly kind: "putMany";
   /** One or more writes, applied in order, so the last write to a key wins. */
   readonly writes: readonly Write[];
@@ -49,7 +49,7 @@ export interface PutManyCommand extends WriteIds {
  * Writes migrated from the release without revisions (storage/legacy/). They set their keys at revision 1, and are
  * already deduplicated. Only the migration creates this command, so it precedes all others in the log.
  */
-export interface BaseWritesCommand extends WriteIds {
+export interface BaseWritesCommand extends CommandIds {
   readonly kind: "baseWrites";
   readonly writes: readonly Write[];
   /** The hash of the writes, stored with `request` to detect retries. Empty if `request` is null. */
@@ -62,9 +62,9 @@ export interface Write {
 }
 
 /** A Put, DeleteRange or Txn of etcd's API. Its result is cached for retries. */
-export interface OperationCommand extends WriteIds {
+export interface OperationCommand extends CommandIds {
   readonly kind: "operation";
-  readonly operation: PutOperation | DeleteOperation | Transaction;
+  readonly operation: PutOperation | DeleteOperation | TxnOperation;
   /**
    * The operation is refused if its ranges can return more keys than this (above 0). If absent,
    * IMPLIED_MAX_RESULT_BYTES applies.
@@ -72,44 +72,44 @@ export interface OperationCommand extends WriteIds {
   readonly maxResultKeys?: number;
 }
 
-export interface GrantLeaseCommand extends WriteIds {
+export interface GrantLeaseCommand extends CommandIds {
   readonly kind: "grantLease";
   readonly lease: LeaseId;
   readonly ttlSeconds: number;
 }
 
 /** Ends a lease and deletes its keys. */
-export interface RevokeLeaseCommand extends WriteIds {
+export interface RevokeLeaseCommand extends CommandIds {
   readonly kind: "revokeLease";
   readonly lease: LeaseId;
 }
 
 /** Saves or clears the remaining TTL of leases, like etcd's lease checkpoint. Leaders propose it from cluster version 2 on. */
-export interface LeaseTimesCommand extends WriteIds {
+export interface LeaseTimesCommand extends CommandIds {
   readonly kind: "leaseTimes";
   /** A TTL is skipped if its lease has since been revoked or granted again. */
   readonly savedTtls: readonly SavedTtl[];
 }
 
 /** Discards the history before a revision. */
-export interface CompactCommand extends WriteIds {
+export interface CompactCommand extends CommandIds {
   readonly kind: "compact";
   readonly revision: Revision;
 }
 
 /** Changes users or roles, or enables or disables authentication. */
-export interface AuthCommand extends WriteIds {
+export interface AuthCommand extends CommandIds {
   readonly kind: "auth";
   readonly change: AuthChange;
 }
 
 /** Changes cluster metadata, such as a member's attributes or an alarm. */
-export interface ClusterInfoCommand extends WriteIds {
+export interface ClusterInfoCommand extends CommandIds {
   readonly kind: "clusterInfo";
   readonly change: InfoChange;
 }
 
-export interface StandbyCommand extends WriteIds {
+export interface StandbyCommand extends CommandIds {
   readonly kind: "standby";
   readonly step: StandbyStep;
 }
@@ -117,14 +117,14 @@ export interface StandbyCommand extends WriteIds {
 /** A command without its ids. */
 export type CommandContent = WithoutIds<Command>;
 
-type WithoutIds<C> = C extends unknown ? Omit<C, keyof WriteIds> : never;
+type WithoutIds<C> = C extends unknown ? Omit<C, keyof CommandIds> : never;
 
 /** Why a command was refused. Then it has changed nothing. */
 export type CommandRefusal =
   TransactionRefusal | AuthRefusal | StepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
-export interface WriteIds {
+export interface CommandIds {
   /** The client's id for the write, or null if it gave none. */
   readonly request: RequestId | null;
   /** The frontend's id for the write, or null if the write is never resent. */

@@ -7,11 +7,11 @@ import { encodeMessage, type Field } from "../../../base/protobuf/message-writer
 import { invalid } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "../cluster-info.ts";
-import type { Command, PutCommand, Write, CommandContent, WriteIds } from "./command.ts";
+import type { Command, PutCommand, Write, CommandContent, CommandIds } from "./command.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import { isFingerprint } from "../retries/retry-window.ts";
-import type { Operation, PutOperation } from "../txn/transaction.ts";
+import type { KvOperation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import {
   FIRST_VERSION,
@@ -22,7 +22,7 @@ import {
 } from "../cluster-version.ts";
 import {
   permissionsOfOperation,
-  writingKeysOf,
+  permissionsOfLease,
   type LeaseStore,
   type RequiredPermission,
 } from "../auth/needs.ts";
@@ -38,9 +38,9 @@ interface Declaration<C extends CommandContent> {
   /** Returns the cluster version from which the command may be proposed. */
   version(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
-  needs(command: C, store: LeaseStore): Iterable<RequiredPermission>;
+  requiredPermissions(command: C, store: LeaseStore): Iterable<RequiredPermission>;
   /** Returns whether `needs` reads the keys of a lease. Then a member catches up before it checks the rights. */
-  namesLease(command: C): boolean;
+  readsLeaseKeys(command: C): boolean;
   /**
    * What the command modifies. "store" is keys, history or leases, which the CORRUPT alarm blocks. "rights" is users
    * and roles.
@@ -59,7 +59,7 @@ interface Declaration<C extends CommandContent> {
 interface Codec<C> {
   encode(command: C): readonly Field[];
   /** Throws RaftKvError "invalidArgument" if the fields are not valid. */
-  decode(entry: Buffer, ids: WriteIds): C;
+  decode(entry: Buffer, ids: CommandIds): C;
 }
 
 /** A put that a command may perform. If `value` is null, the key keeps its value. */
@@ -93,13 +93,13 @@ const always = (): boolean => true;
 const never = (): boolean => false;
 const none = (): readonly never[] => [];
 
-export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaration<C> } = {
+export const COMMAND_DECLARATIONS: { readonly [C in CommandContent as C["kind"]]: Declaration<C> } = {
   put: {
     number: 0,
     codec: "inline",
     version: () => FIRST_VERSION,
-    needs: (put) => [writing(put)],
-    namesLease: never,
+    requiredPermissions: (put) => [writePermissionFor(put)],
+    readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: (put) => [put],
@@ -117,8 +117,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       },
     },
     version: () => FIRST_VERSION,
-    needs: ({ writes }) => writes.map(writing),
-    namesLease: never,
+    requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
+    readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: ({ writes }) => writes,
@@ -129,8 +129,9 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
     number: 4,
     codec: "inline",
     version: () => FIRST_VERSION,
-    needs: ({ operation }, store) => permissionsOfOperation(operation, store),
-    namesLease: ({ operation }) => putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
+    requiredPermissions: ({ operation }, store) => permissionsOfOperation(operation, store),
+    readsLeaseKeys: ({ operation }) =>
+      putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
     changes: "store",
     needsSpace: ({ operation }) => putsOf(operation).length > 0,
     puts: ({ operation }) => putsOf(operation),
@@ -151,8 +152,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       }),
     },
     version: () => FIRST_VERSION,
-    needs: none,
-    namesLease: never,
+    requiredPermissions: none,
+    readsLeaseKeys: never,
     changes: "store",
     needsSpace: always,
     puts: none,
@@ -166,8 +167,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       decode: (entry) => ({ kind: "revokeLease", lease: decodeLease(entry) }),
     },
     version: () => FIRST_VERSION,
-    needs: ({ lease }, store) => writingKeysOf(lease, store),
-    namesLease: ({ lease }) => lease !== NO_LEASE,
+    requiredPermissions: ({ lease }, store) => permissionsOfLease(lease, store),
+    readsLeaseKeys: ({ lease }) => lease !== NO_LEASE,
     changes: "store",
     needsSpace: never,
     puts: none,
@@ -181,8 +182,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       decode: (entry) => ({ kind: "compact", revision: field(entry, integerTag(REVISION))?.integer() ?? 0 }),
     },
     version: () => FIRST_VERSION,
-    needs: none,
-    namesLease: never,
+    requiredPermissions: none,
+    readsLeaseKeys: never,
     changes: "store",
     needsSpace: never,
     puts: none,
@@ -200,8 +201,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       },
     },
     version: () => FIRST_VERSION,
-    needs: none,
-    namesLease: never,
+    requiredPermissions: none,
+    readsLeaseKeys: never,
     changes: "rights",
     needsSpace: never,
     puts: none,
@@ -219,8 +220,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       },
     },
     version: ({ change }) => INFO_VERSIONS[change.kind],
-    needs: () => ["root"],
-    namesLease: never,
+    requiredPermissions: () => ["root"],
+    readsLeaseKeys: never,
     changes: "metadata",
     needsSpace: never,
     puts: none,
@@ -237,8 +238,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       }),
     },
     version: () => SAVED_TTLS_VERSION,
-    needs: () => ["root"],
-    namesLease: never,
+    requiredPermissions: () => ["root"],
+    readsLeaseKeys: never,
     changes: "metadata",
     needsSpace: never,
     puts: none,
@@ -256,8 +257,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       },
     },
     version: () => STANDBY_VERSION,
-    needs: () => ["root"],
-    namesLease: never,
+    requiredPermissions: () => ["root"],
+    readsLeaseKeys: never,
     changes: "store",
     needsSpace: ({ step }) => addsData(step),
     puts: none,
@@ -278,8 +279,8 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
       },
     },
     version: () => FIRST_VERSION,
-    needs: ({ writes }) => writes.map(writing),
-    namesLease: never,
+    requiredPermissions: ({ writes }) => writes.map(writePermissionFor),
+    readsLeaseKeys: never,
     changes: "store",
     // An earlier release has acknowledged these writes, so nothing may refuse them.
     needsSpace: never,
@@ -290,11 +291,11 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
 };
 
 export function declarationOf({ kind }: CommandContent): Omit<Declaration<CommandContent>, "codec"> {
-  return COMMANDS[kind];
+  return COMMAND_DECLARATIONS[kind];
 }
 
-export function codecOf(kind: Exclude<Command["kind"], "put" | "operation">): Codec<CommandContent> {
-  return COMMANDS[kind].codec;
+export function commandCodecOf(kind: Exclude<Command["kind"], "put" | "operation">): Codec<CommandContent> {
+  return COMMAND_DECLARATIONS[kind].codec;
 }
 
 export function needsSpace(command: CommandContent): boolean {
@@ -310,12 +311,12 @@ export function possiblePuts(command: CommandContent): readonly PossiblePut[] {
 }
 
 /** Returns the puts of both branches of a transaction, as etcd counts them. */
-function putsOf(operation: Operation): readonly PutOperation[] {
+function putsOf(operation: KvOperation): readonly PutOperation[] {
   if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
   return operation.kind === "put" ? [operation] : [];
 }
 
-function writing({ key }: Write): RequiredPermission {
+function writePermissionFor({ key }: Write): RequiredPermission {
   return { access: "write", range: singleKey(key) };
 }
 

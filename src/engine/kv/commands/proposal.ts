@@ -1,9 +1,9 @@
 /** Prepares a command for the log. Every command that a member proposes or routes passes here. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { withResultLimit } from "./admission.ts";
-import { checkCommand, encodeCommand } from "./command-codec.ts";
+import { validateEncodedCommand, encodeCommand } from "./command-codec.ts";
 import type { Command, RoutedCall } from "./command.ts";
-import { COMMANDS, declarationOf } from "./declarations.ts";
+import { COMMAND_DECLARATIONS, declarationOf } from "./declarations.ts";
 
 export interface Proposal {
   readonly bytes: Buffer;
@@ -11,7 +11,7 @@ export interface Proposal {
 }
 
 /** The cluster version is too low for a command. */
-export interface Unsupported {
+export interface UnsupportedCommand {
   readonly kind: "unsupported";
   readonly error: string;
 }
@@ -22,7 +22,7 @@ export function proposalOf(
   clusterVersion: number,
   routed?: RoutedCall,
   author?: ByteString,
-): Proposal | Unsupported {
+): Proposal | UnsupportedCommand {
   const declaration = declarationOf(command);
   const version = declaration.version(command);
   if (clusterVersion < version) {
@@ -33,7 +33,7 @@ export function proposalOf(
   return { bytes, changesRights: declaration.changes === "rights" };
 }
 
-/** Checks a command that another member has encoded with `proposalOf`. Throws as `checkCommand` does. */
+/** Checks a command that another member has encoded with `proposalOf`. Throws as `validateEncodedCommand` does. */
 export function forwardedProposal(bytes: Buffer): Proposal {
-  return { bytes, changesRights: COMMANDS[checkCommand(bytes)].changes === "rights" };
+  return { bytes, changesRights: COMMAND_DECLARATIONS[validateEncodedCommand(bytes)].changes === "rights" };
 }

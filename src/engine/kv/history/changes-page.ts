@@ -1,23 +1,23 @@
 /** Finds a page of the changes of a range, with their stamps. */
 import { RaftKvError } from "../../../base/errors.ts";
 import { invalid } from "../../../base/received.ts";
-import { patiently } from "../damaged-values.ts";
+import { retryAfterRepair } from "../damaged-values.ts";
 import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
 import { parseStamp } from "./author.ts";
-import type { Change, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
+import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
 /** What a reader may see. */
-export interface Sight {
+export interface Visibility {
   /** The key ranges that the reader may see, or null for all keys. */
   readonly ranges: readonly KeyRange[] | null;
   readonly hasAddresses: boolean;
 }
 
-export const FULL_SIGHT: Sight = { ranges: null, hasAddresses: true };
+export const FULL_VISIBILITY: Visibility = { ranges: null, hasAddresses: true };
 
 const PAGE_CHANGES = 4096;
 /** The size overhead of a change in a page, excluding its key, values and author. */
@@ -40,7 +40,7 @@ interface Span {
 export function* changesPage(
   store: StoreReader,
   query: ChangesQuery,
-  sight: Sight = FULL_SIGHT,
+  visibility: Visibility = FULL_VISIBILITY,
 ): Steps<ChangesPage> {
   const { revision, compactedRevision, history } = store;
   const span = spanOf(store, query);
@@ -49,9 +49,9 @@ export function* changesPage(
     const pace = store.newPace();
     const limit = Math.min(query.limit || PAGE_CHANGES, PAGE_CHANGES);
     const isVisible = (key: string): boolean =>
-      isInRange(key, query.range) && (sight.ranges?.some((range) => isInRange(key, range)) ?? true);
+      isInRange(key, query.range) && (visibility.ranges?.some((range) => isInRange(key, range)) ?? true);
     const candidates = yield* candidatesOf(store, query, span, limit + 1, isVisible, pace);
-    const changes: Change[] = [];
+    const changes: HistoryChange[] = [];
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
     for (const id of candidates) {
       const isWanted = isVisible(store.keyOf(id));
@@ -65,7 +65,9 @@ export function* changesPage(
       }
       const before = bytes;
       if (isWanted) {
-        const change = yield* patiently(() => changeOf(store, id, query, sight, compactedRevision));
+        const change = yield* retryAfterRepair(() =>
+          changeOf(store, id, query, visibility, compactedRevision),
+        );
         changes.push(change);
         bytes += CHANGE_BYTES + change.key.length + change.value.length;
         bytes += (change.previous?.value.length ?? 0) + (change.stamp?.user.length ?? 0);
@@ -74,7 +76,7 @@ export function* changesPage(
       steps += 1;
       yield;
     }
-    return { changes, cursor, revision, compactedRevision, isPartial: sight.ranges !== null };
+    return { changes, cursor, revision, compactedRevision, isPartial: visibility.ranges !== null };
   } finally {
     unpin();
   }
@@ -134,7 +136,7 @@ function* candidatesOf(
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numberOf(id, "modRevision") >= oldest;
   const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
-  let looked = 0;
+  let visitedCount = 0;
   // An oldest-first search uses windows of growing width, so that a page does not walk all later versions.
   let width = newestFirst ? Infinity : 4 * count;
   for (let from = span.from; from < span.end && found.length < count; from += width, width *= 4) {
@@ -147,7 +149,7 @@ function* candidatesOf(
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
         // These keys change so often that scanning the history is cheaper than walking their chains for every page.
-        if (++looked === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
+        if (++visitedCount === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
           return scan(store, span, newestFirst);
         if (pace.spend(1 / 8)) yield;
       }
@@ -168,20 +170,20 @@ function changeOf(
   store: StoreReader,
   id: VersionId,
   { withValues = false, withPrevious = false }: ChangesQuery,
-  sight: Sight,
+  visibility: Visibility,
   compacted: Revision,
-): Change {
+): HistoryChange {
   const current = store.version(id);
   const stored = store.stamps.at(current.modRevision);
   const stamp = stored === null ? null : parseStamp(stored);
   const isKept = current.modRevision > compacted;
   const previous = withPrevious && isKept ? versionBefore(store, current) : null;
   return {
-    ...pastOf(current, withValues),
+    ...toPastVersion(current, withValues),
     key: current.key,
     isDeletion: current.version === 0,
-    stamp: stamp === null || sight.hasAddresses ? stamp : { ...stamp, address: "" },
-    previous: previous === null ? null : pastOf(previous, withValues),
+    stamp: stamp === null || visibility.hasAddresses ? stamp : { ...stamp, address: "" },
+    previous: previous === null ? null : toPastVersion(previous, withValues),
     isPreviousCompacted: withPrevious && !isKept && current.version !== 1,
   };
 }
@@ -193,7 +195,7 @@ function versionBefore(store: StoreReader, change: KeyVersion): KeyVersion | nul
   return former?.version === 0 ? null : former;
 }
 
-function pastOf(found: KeyVersion, withValue: boolean): PastVersion {
+function toPastVersion(found: KeyVersion, withValue: boolean): PastVersion {
   const { modRevision, createRevision, version, lease, valueLength } = found;
   const value = withValue ? (found.value ?? "") : "";
   return { revision: modRevision, createRevision, version, lease, value, valueLength };

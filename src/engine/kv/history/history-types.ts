@@ -43,7 +43,7 @@ export interface PastVersion {
   readonly valueLength: number;
 }
 
-export interface Change extends PastVersion {
+export interface HistoryChange extends PastVersion {
   readonly key: ByteString;
   readonly isDeletion: boolean;
   /** The time and author, or null if etcd or an earlier release wrote the revision. */
@@ -55,7 +55,7 @@ export interface Change extends PastVersion {
 
 export interface ChangesPage {
   /** Can be empty although more pages follow. */
-  readonly changes: readonly Change[];
+  readonly changes: readonly HistoryChange[];
   /** The cursor for the next page, valid on any member. Empty on the last page. */
   readonly cursor: string;
   /** The present revision. */
@@ -65,7 +65,7 @@ export interface ChangesPage {
   readonly isPartial: boolean;
 }
 
-export type MomentQuery = { readonly timeMs: number } | { readonly revision: Revision };
+export type RevisionTimeQuery = { readonly timeMs: number } | { readonly revision: Revision };
 
 /**
  * A revision and its time. For a time that was asked, it is the last revision at or before that time.
@@ -76,7 +76,7 @@ export type MomentQuery = { readonly timeMs: number } | { readonly revision: Rev
  *   future      the time or revision has not come yet. `revision` is the present one.
  *   ambiguous   a clock was wrong around that time. The answer is one of the revisions from `revision` to `lastCandidate`.
  */
-export interface Moment {
+export interface RevisionTime {
   readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";
   readonly revision: Revision;
   /** The commit time of `revision`, or 0 if it is unknown. */

@@ -1,23 +1,27 @@
 /** Converts between revisions and times. */
-import { patiently } from "../damaged-values.ts";
+import { retryAfterRepair } from "../damaged-values.ts";
 import type { Revision } from "../key-version.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
-import type { Moment, MomentQuery } from "./history-types.ts";
-import { isImpossible, TimeSearch } from "./time-search.ts";
+import type { RevisionTime, RevisionTimeQuery } from "./history-types.ts";
+import { isImpossibleTime, TimeSearch } from "./time-search.ts";
 
 /**
  * Looks up the revision at a time, or the time of a revision. A time counts as future if it is after both `nowMs` and
  * the store's latest timestamp. Throws DamagedValue.
  */
-export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number): Steps<Moment> {
+export function* resolveRevisionTime(
+  store: StoreReader,
+  query: RevisionTimeQuery,
+  nowMs: number,
+): Steps<RevisionTime> {
   const { revision: present, compactedRevision: compacted, stamps } = store;
   const pace = store.newPace();
   function* timeOf(revision: Revision): Steps<number> {
     if (pace.isOverdue()) yield;
-    return yield* patiently(() => stamps.at(revision)?.timeMs ?? 0);
+    return yield* retryAfterRepair(() => stamps.at(revision)?.timeMs ?? 0);
   }
-  function* answer(outcome: Moment["outcome"], revision: Revision): Steps<Moment> {
+  function* answer(outcome: RevisionTime["outcome"], revision: Revision): Steps<RevisionTime> {
     return { outcome, revision, timeMs: yield* timeOf(revision) };
   }
   /** Returns the first revision from `from` on that has a time; one after the present if there is none. */
@@ -42,8 +46,8 @@ export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number)
     const [stepped, fromMs] = stamps.stepBack ?? [0, 0];
     const firstKnown = yield* nextKnown(oldest);
     const ends = [yield* timeOf(firstKnown), yield* timeOf(present)] as const;
-    const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossible(fromMs, nowMs);
-    if (stepped > oldest || followsStep || ends.some((timeMs) => isImpossible(timeMs, nowMs))) {
+    const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossibleTime(fromMs, nowMs);
+    if (stepped > oldest || followsStep || ends.some((timeMs) => isImpossibleTime(timeMs, nowMs))) {
       const search = new TimeSearch(query.timeMs);
       if (followsStep) search.add(oldest - 1, fromMs);
       for (let at = firstKnown; at <= present; at++) search.add(at, yield* timeOf(at));

@@ -11,38 +11,38 @@
  */
 
 /** Clocks that differ by no more than this count as equal. The stamps of cluster version 4 depend on it, so it must not change. */
-export const CLOCK_TOLERANCE_MS = 10_000;
+export const STAMP_TOLERANCE_MS = 10_000;
 
 /** The start of 2001. A machine that has lost its time begins in 1970 or 2000. */
-const FIRST_REAL_MS = 978_307_200_000;
+const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
 
 /**
  * The matching forward jump is searched within this multiple of a backward step, so that a step of seconds does not
  * make weeks suspect.
  */
-const REACH = 100;
+const SEARCH_RADIUS_FACTOR = 100;
 
 /** A gap of 30 days matches a backward step of any size, because a clock may have gone wrong in several jumps. */
 const LONG_PAUSE_MS = 30 * 86_400_000;
 
 /** If no single gap matches a backward step, gaps of at least this fraction of the step are added up. */
-const STAGE_SHARE = 1 / 8;
+const MIN_GAP_FRACTION = 1 / 8;
 
 /** A clock's error may be up to this multiple of the observed step, because the time between two writes hides part of it. */
-const ERROR_LENGTHS = 2;
+const MAX_ERROR_FACTOR = 2;
 
-interface Times {
+interface TimeSpan {
   readonly firstMs: number;
   lastMs: number;
 }
 
-interface Run extends Times {
+interface Run extends TimeSpan {
   /** The last position at or before the time that is sought; the one before the run if there is none. */
   reached: number;
 }
 
 /** The state at a time is that after one of the positions from `first` to `last`. If `isCertain`, it is `first`. */
-export interface Candidates {
+export interface CandidatePositions {
   readonly first: number;
   readonly last: number;
   readonly isCertain: boolean;
@@ -50,13 +50,13 @@ export interface Candidates {
 
 /** Returns the log's timestamp after an entry. It ignores a small backward step of the clock, and follows a large one. */
 export function timeAfter(beforeMs: number, entryMs: number): number {
-  return entryMs > beforeMs || entryMs < beforeMs - CLOCK_TOLERANCE_MS ? entryMs : beforeMs;
+  return entryMs > beforeMs || entryMs < beforeMs - STAMP_TOLERANCE_MS ? entryMs : beforeMs;
 }
 
 /** Returns whether a timestamp must be from a wrong clock: in the future, or before 2001. `nowMs` is Infinity if unknown. */
-export function isImpossible(timeMs: number, nowMs: number): boolean {
-  if (timeMs > nowMs + CLOCK_TOLERANCE_MS) return true;
-  return timeMs > 0 && timeMs < FIRST_REAL_MS && nowMs >= FIRST_REAL_MS && nowMs < Infinity;
+export function isImpossibleTime(timeMs: number, nowMs: number): boolean {
+  if (timeMs > nowMs + STAMP_TOLERANCE_MS) return true;
+  return timeMs > 0 && timeMs < EARLIEST_PLAUSIBLE_MS && nowMs >= EARLIEST_PLAUSIBLE_MS && nowMs < Infinity;
 }
 
 export class TimeSearch {
@@ -73,16 +73,16 @@ export class TimeSearch {
     this.#last = position;
     if (timeMs === 0) return;
     let run = this.#runs.at(-1);
-    if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + CLOCK_TOLERANCE_MS)
+    if (run === undefined || timeMs < run.lastMs || timeMs > run.lastMs + STAMP_TOLERANCE_MS)
       this.#runs.push((run = { firstMs: timeMs, lastMs: timeMs, reached: position - 1 }));
     run.lastMs = timeMs;
     if (timeMs <= this.#soughtMs) run.reached = position;
   }
 
   /** Returns the candidates, where 0 means before all positions. */
-  result(nowMs: number): Candidates {
+  result(nowMs: number): CandidatePositions {
     const runs = this.#runs;
-    const doubted = doubtedRuns(runs, this.#soughtMs, nowMs);
+    const doubted = suspectRuns(runs, this.#soughtMs, nowMs);
     const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#soughtMs);
     const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#soughtMs);
     const after = found < 0 ? runs.length : found;
@@ -92,11 +92,11 @@ export class TimeSearch {
   }
 }
 
-function doubtedRuns(stamped: readonly Times[], soughtMs: number, nowMs: number): readonly boolean[] {
+function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: number): readonly boolean[] {
   // Append the current time as a last run, to detect a clock correction since the last write.
   const endMs = timeAfter(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
-  const doubted = runs.map(({ firstMs }) => isImpossible(firstMs, nowMs));
+  const doubted = runs.map(({ firstMs }) => isImpossibleTime(firstMs, nowMs));
   const fromMs = (at: number): number => runs[at - 1]?.lastMs ?? NaN;
   const toMs = (at: number): number => runs[at]?.firstMs ?? NaN;
   for (let step = 1; step < runs.length; step++) {
@@ -106,27 +106,32 @@ function doubtedRuns(stamped: readonly Times[], soughtMs: number, nowMs: number)
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
       // An impossible time on the other side explains the step.
-      if (isImpossible(far(step), nowMs)) continue;
-      const neededMs = Math.min(backMs - CLOCK_TOLERANCE_MS, LONG_PAUSE_MS);
+      if (isImpossibleTime(far(step), nowMs)) continue;
+      const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_PAUSE_MS);
       let [end, stagesMs] = [step, 0];
-      for (let at = step + direction; Math.abs(far(at) - near(step)) <= REACH * backMs; at += direction) {
+      for (
+        let at = step + direction;
+        Math.abs(far(at) - near(step)) <= SEARCH_RADIUS_FACTOR * backMs;
+        at += direction
+      ) {
         const pauseMs = toMs(at) - fromMs(at);
-        if (pauseMs >= STAGE_SHARE * backMs) stagesMs += pauseMs;
+        if (pauseMs >= MIN_GAP_FRACTION * backMs) stagesMs += pauseMs;
         if (pauseMs >= neededMs || (stagesMs >= neededMs && end === step && pauseMs > 0)) end = at;
         if (pauseMs >= neededMs) break;
       }
       doubted.fill(true, Math.min(end, step), Math.max(end, step));
       isExplained ||= end !== step;
       let [at, farthest] = [step + direction, step];
-      for (; Math.abs(far(at) - near(step)) <= REACH * backMs; at += direction) {
+      for (; Math.abs(far(at) - near(step)) <= SEARCH_RADIUS_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
         // Stop at another backward step of similar size: the gaps beyond it match that step.
         if (pauseMs <= -backMs / 2) break;
-        if (pauseMs >= backMs - CLOCK_TOLERANCE_MS && !isImpossible(near(at), nowMs)) farthest = at;
+        if (pauseMs >= backMs - STAMP_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }
       // With no matching forward jump, the clocks have drifted, or were ahead from the start.
-      if (direction < 0 && !isExplained && near(step) - soughtMs <= REACH * backMs) farthest = at;
-      const shiftedMs = soughtMs - direction * ERROR_LENGTHS * backMs;
+      if (direction < 0 && !isExplained && near(step) - soughtMs <= SEARCH_RADIUS_FACTOR * backMs)
+        farthest = at;
+      const shiftedMs = soughtMs - direction * MAX_ERROR_FACTOR * backMs;
       for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)
         doubted[run] ||=
           toMs(run) <= Math.max(soughtMs, shiftedMs) && fromMs(run + 1) > Math.min(soughtMs, shiftedMs);

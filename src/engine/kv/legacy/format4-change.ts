@@ -20,9 +20,9 @@ const SAME_VALUE = 2;
 const LEASE = 4;
 
 /** Unchanged values shorter than this are stored again, because looking them up would cost more than it saves. */
-const MIN_SHARED = 64;
+const MIN_SHARED_VALUE_BYTES = 64;
 /** Every 32nd version of a key stores its value even if unchanged, which bounds the search for a shared value. */
-const MAX_SAME = 32;
+const FULL_VALUE_INTERVAL = 32;
 
 export interface ChangeRecord {
   readonly revision: Revision;
@@ -36,14 +36,14 @@ const writer = new MessageWriter();
 export function encodeChange(change: KeyVersion, former: KeyVersion | null): Buffer {
   const { key, modRevision: revision } = change;
   writer.clear();
-  if (isLive(former)) writer.integer(writeFormer(former, change));
-  else writer.integer(isLive(change) ? MISSING : writeFormer(standInBefore(revision), change));
+  if (isLive(former)) writer.integer(writePreviousVersion(former, change));
+  else writer.integer(isLive(change) ? MISSING : writePreviousVersion(placeholderBefore(revision), change));
   writeString(key);
   writer.integer(revision);
   return writer.toBuffer(0);
 }
 
-type Former = Pick<
+type PreviousVersion = Pick<
   LiveVersion,
   "value" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
 >;
@@ -52,7 +52,7 @@ type Former = Pick<
  * Returns a placeholder for the version before a deletion, when compaction has freed the real one. Without it, release
  * 0.1 rejects a later re-creation of the key. The snapshot reader drops the placeholder.
  */
-function standInBefore(revision: Revision): Former {
+function placeholderBefore(revision: Revision): PreviousVersion {
   return {
     value: "",
     valueChecksum: 0,
@@ -64,11 +64,11 @@ function standInBefore(revision: Revision): Former {
 }
 
 /** Writes the previous version, and returns its `kind`. The writer works backwards, so the last field comes first. */
-function writeFormer(former: Former, change: KeyVersion): number {
+function writePreviousVersion(former: PreviousVersion, change: KeyVersion): number {
   const { createRevision, modRevision, version, lease, value } = former;
   const revision = change.modRevision;
-  const maybeSame = value.length >= MIN_SHARED && former.valueChecksum === change.valueChecksum;
-  const isSame = maybeSame && version % MAX_SAME !== 0 && value === change.value;
+  const maybeSame = value.length >= MIN_SHARED_VALUE_BYTES && former.valueChecksum === change.valueChecksum;
+  const isSame = maybeSame && version % FULL_VALUE_INTERVAL !== 0 && value === change.value;
   if (!isSame) writeString(value);
   if (lease !== NO_LEASE) writer.bigInteger(lease);
   writer.integer(version);

@@ -9,7 +9,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
-import { isCount, isId, pack } from "../state/sections.ts";
+import { isCount, isId, packSections } from "../state/sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
@@ -19,9 +19,13 @@ import type { VersionNumbers } from "../store/writing/store-writer.ts";
 const PART_BYTES = 48 * 1024;
 
 export function* format4Sections(store: FrozenStore): Generator<string, void, undefined> {
-  yield* pack("keys", store.versions(), ({ key, value, createRevision, modRevision, version, lease }) => {
-    return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
-  });
+  yield* packSections(
+    "keys",
+    store.versions(),
+    ({ key, value, createRevision, modRevision, version, lease }) => {
+      return [key, value, createRevision, modRevision, version, lease === NO_LEASE ? 0 : `${lease}`];
+    },
+  );
   let [records, bytes]: [Buffer[], number] = [[], 0];
   const section = (): string => `{"changes":["${Buffer.concat(records).toString("base64")}"]}`;
   for (const change of store.changes()) {

@@ -3,19 +3,19 @@ import { crc32 } from "node:zlib";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
-import { patiently } from "../damaged-values.ts";
-import { ALL_KEYS } from "../store/revision-store.ts";
+import { retryAfterRepair } from "../damaged-values.ts";
+import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 
 /** Hashes the keys of a revision, which must be readable in the first step. Throws RaftKvError if a value is damaged. */
-export function* earlierKeyHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
+export function* legacyKeyHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
   let checksum = crc32(String(revision));
   const release = store.pin(revision);
   try {
-    for (const found of store.versionsAt(ALL_KEYS, revision)) {
+    for (const found of store.versionsAt(FULL_KEY_RANGE, revision)) {
       if (pace.spend(1 + (2 * (found?.valueLength ?? 0)) / BYTES_PER_KEY)) yield;
       if (found === null) continue;
       const { key, lease, version, createRevision, modRevision } = found;
-      const value = yield* patiently(() => found.value);
+      const value = yield* retryAfterRepair(() => found.value);
       const numbers = [key.length, value.length, lease, version, createRevision, modRevision].join(" ");
       checksum = crc32(`${numbers} ${key}${value}`, checksum);
     }

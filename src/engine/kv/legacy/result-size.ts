@@ -4,11 +4,11 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { singleKey } from "../key-range.ts";
 import { IMPLIED_MAX_RESULT_BYTES, KEY_BYTES } from "../log-rules.ts";
 import type { StoreReader } from "../store/store-reader.ts";
-import type { Operation, PutOperation, RangeOperation, Transaction } from "../txn/transaction.ts";
+import type { KvOperation, PutOperation, RangeOperation, TxnOperation } from "../txn/transaction.ts";
 
 export function exceedsImpliedLimit(
   store: StoreReader,
-  operations: readonly Exclude<Operation, Transaction>[],
+  operations: readonly Exclude<KvOperation, TxnOperation>[],
 ): boolean {
   const puts = operations.filter((each) => each.kind === "put").toSorted((a, b) => (a.key < b.key ? -1 : 1));
   let sum = 0;

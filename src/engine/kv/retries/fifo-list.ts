@@ -1,8 +1,8 @@
 /** A node of a FifoList. */
-export interface Link<V> {
+export interface FifoNode<V> {
   value: V;
-  older: Link<V> | null;
-  newer: Link<V> | null;
+  older: FifoNode<V> | null;
+  newer: FifoNode<V> | null;
 }
 
 /**
@@ -10,8 +10,8 @@ export interface Link<V> {
  * entries, which costs microseconds per eviction.
  */
 export class FifoList<V> {
-  #oldest: Link<V> | null = null;
-  #newest: Link<V> | null = null;
+  #oldest: FifoNode<V> | null = null;
+  #newest: FifoNode<V> | null = null;
   #size = 0;
 
   get size(): number {
@@ -22,18 +22,18 @@ export class FifoList<V> {
     return this.#oldest?.value ?? null;
   }
 
-  add(value: V): Link<V> {
+  add(value: V): FifoNode<V> {
     return this.#append({ value, older: null, newer: null });
   }
 
   /** Makes a value the newest. */
-  renew(link: Link<V>): void {
+  moveToNewest(link: FifoNode<V>): void {
     if (link === this.#newest) return;
     this.remove(link);
     this.#append(link);
   }
 
-  #append(link: Link<V>): Link<V> {
+  #append(link: FifoNode<V>): FifoNode<V> {
     link.older = this.#newest;
     if (this.#newest === null) this.#oldest = link;
     else this.#newest.newer = link;
@@ -42,7 +42,7 @@ export class FifoList<V> {
     return link;
   }
 
-  remove(link: Link<V>): void {
+  remove(link: FifoNode<V>): void {
     if (link.older === null) this.#oldest = link.newer;
     else link.older.newer = link.newer;
     if (link.newer === null) this.#newest = link.older;

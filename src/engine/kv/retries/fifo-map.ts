@@ -1,13 +1,13 @@
 import { assert } from "../../../base/assert.ts";
-import { FifoList, type Link } from "./fifo-list.ts";
+import { FifoList, type FifoNode } from "./fifo-list.ts";
 
-type Named<K, V> = readonly [name: K, value: V];
+type MapEntry<K, V> = readonly [name: K, value: V];
 
 /** A map of bounded size. Setting a name makes it the newest; when the map is full, the oldest is dropped. */
 export class FifoMap<V, K extends string | number = string> {
   readonly capacity: number;
-  readonly #links = new Map<K, Link<Named<K, V>>>();
-  readonly #list = new FifoList<Named<K, V>>();
+  readonly #links = new Map<K, FifoNode<MapEntry<K, V>>>();
+  readonly #list = new FifoList<MapEntry<K, V>>();
 
   /** `capacity`: the maximum number of names, at least 1. */
   constructor(capacity: number) {
@@ -32,7 +32,7 @@ export class FifoMap<V, K extends string | number = string> {
     const former = this.#links.get(name);
     if (former !== undefined) {
       former.value = [name, value];
-      this.#list.renew(former);
+      this.#list.moveToNewest(former);
       return null;
     }
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
@@ -55,12 +55,12 @@ export class FifoMap<V, K extends string | number = string> {
     this.#list.remove(link);
   }
 
-  oldestFirst(): Generator<Named<K, V>, void, undefined> {
+  oldestFirst(): Generator<MapEntry<K, V>, void, undefined> {
     return this.#list.oldestFirst();
   }
 
   /** Returns the present entries, oldest first. */
-  entries(): readonly Named<K, V>[] {
+  entries(): readonly MapEntry<K, V>[] {
     return this.#list.values();
   }
 }

@@ -1,11 +1,11 @@
 import { CallMap } from "./call-map.ts";
-import { FifoList, type Link } from "./fifo-list.ts";
+import { FifoList, type FifoNode } from "./fifo-list.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { CommandRefusal } from "../commands/command.ts";
 import type { Revision } from "../key-version.ts";
 
 /** The original response to an operation, cached for retries. */
-export interface Answer {
+export interface CachedResponse {
   /** The store's revision after the operation. */
   readonly revision: Revision;
   /** The response without its header: see result-codec.ts. */
@@ -19,12 +19,12 @@ export interface RememberedCall {
   /** The call's log index. */
   readonly index: number;
   /** The response or refusal to return to a retry. If null, a retry learns only that the call was applied. */
-  readonly answer: Answer | CommandRefusal | null;
+  readonly answer: CachedResponse | CommandRefusal | null;
 }
 
 /** The applied calls, in log order. They are indexed by number, to avoid building a string key for every write. */
 export class RememberedCalls {
-  readonly #links = new CallMap<Link<RememberedCall>>();
+  readonly #links = new CallMap<FifoNode<RememberedCall>>();
   readonly #list = new FifoList<RememberedCall>();
 
   get size(): number {

@@ -57,7 +57,7 @@ export class RetryWindow {
     const name = nameOf(request);
     const fingerprint = fingerprintOf(write);
     if (this.#requests.get(name)?.fingerprint === fingerprint) return true;
-    if (this.#repeatsText(name, write)) return true;
+    if (this.#matchesTextFingerprint(name, write)) return true;
     this.#requests.set(name, { fingerprint, index });
     return false;
   }
@@ -67,13 +67,16 @@ export class RetryWindow {
     const { request } = write;
     if (request === null) return false;
     const name = nameOf(request);
-    return this.#requests.get(name)?.fingerprint === fingerprintOf(write) || this.#repeatsText(name, write);
+    return (
+      this.#requests.get(name)?.fingerprint === fingerprintOf(write) ||
+      this.#matchesTextFingerprint(name, write)
+    );
   }
 
   /** Returns whether the write repeats one from the release whose keys and values were text. */
-  #repeatsText(name: string, write: Command): boolean {
+  #matchesTextFingerprint(name: string, write: Command): boolean {
     const known = this.#requests.get(name)?.fingerprint;
-    if (known?.startsWith(TEXT_MARK) !== true) return false;
+    if (known?.startsWith(TEXT_FINGERPRINT_PREFIX) !== true) return false;
     const pairs = writesOf(write).map(({ key, value }) => [textOf(key), textOf(value)]);
     return known === textFingerprint(write.kind === "put" ? pairs[0] : pairs);
   }
@@ -95,9 +98,9 @@ export interface FrozenRetries extends FrozenSessions {
 }
 
 /** The prefix of legacy fingerprints, which hash text instead of bytes. They cannot be converted, because the writes are gone. */
-export const TEXT_MARK = "text:";
+export const TEXT_FINGERPRINT_PREFIX = "text:";
 
-const FINGERPRINT = new RegExp(`^(${TEXT_MARK})?[A-Za-z0-9_-]{43}$`);
+const FINGERPRINT = new RegExp(`^(${TEXT_FINGERPRINT_PREFIX})?[A-Za-z0-9_-]{43}$`);
 
 export function isFingerprint(value: unknown): value is string {
   return typeof value === "string" && FINGERPRINT.test(value);
@@ -105,7 +108,7 @@ export function isFingerprint(value: unknown): value is string {
 
 /** Returns a legacy fingerprint. `content` has the shape that `contentOf` returns, with keys and values decoded as text. */
 export function textFingerprint(content: unknown): string {
-  return TEXT_MARK + hash("sha256", JSON.stringify(content), "base64url");
+  return TEXT_FINGERPRINT_PREFIX + hash("sha256", JSON.stringify(content), "base64url");
 }
 
 function nameOf({ clientId, requestId }: RequestId): string {

@@ -18,17 +18,17 @@
  * may have taken effect before: it is "expired", and its client learns that the outcome is unknown.
  *
  * The sessions of the last SESSION_CAPACITY frontends are kept. Without its session, a frontend's calls are still
- * recognised while they are remembered. Clients have sessions, too. They can be many, so they lose theirs first (`makeRoom`), and a
+ * recognised while they are remembered. Clients have sessions, too. They can be many, so they lose theirs first (`evictClientSessionIfFull`), and a
  * member asks `mayHaveForgotten` before it proposes a write that a client repeats.
  *
  * All this follows from the log alone, so it is the same on every server.
  */
 import type { RoutedCall } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import { MAX_RELEASED, SESSION_CAPACITY, isClientSession } from "../log-rules.ts";
+import { MAX_EVICTIONS_PER_CALL, SESSION_CAPACITY, isClientSession } from "../log-rules.ts";
 import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
-export interface Session {
+export interface RetrySession {
   /** The frontend sends no call below this number again. */
   readonly pending: number;
   /** The highest call number that was evicted while still pending, or 0. */
@@ -42,19 +42,19 @@ export class Sessions {
   readonly #capacity: number;
   readonly #calls = new RememberedCalls();
   /** Sessions keyed by router id, least recently used first. */
-  readonly #sessions = new FifoMap<Session, number>(SESSION_CAPACITY);
+  readonly #sessions = new FifoMap<RetrySession, number>(SESSION_CAPACITY);
 
   /** `capacity`: how many calls are remembered, at least 1. */
   constructor(capacity: number) {
     this.#capacity = capacity;
   }
 
-  /** Classifies a call. The caller must `remember` a new one. `knowsClients` is true from CLIENT_SESSIONS_VERSION on. */
-  admission({ routerId, routerCall }: RoutedCall, knowsClients: boolean = false): Admission {
+  /** Classifies a call. The caller must `remember` a new one. `hasClientSessions` is true from CLIENT_SESSIONS_VERSION on. */
+  admission({ routerId, routerCall }: RoutedCall, hasClientSessions: boolean = false): Admission {
     if (this.#calls.get(routerId, routerCall) !== undefined) return "repeated";
     const session = this.#sessions.get(routerId);
     // Without the session, a call below the highest remembered one may have been applied and then evicted.
-    if (session === undefined && knowsClients && isClientSession(routerId))
+    if (session === undefined && hasClientSessions && isClientSession(routerId))
       return routerCall < this.#calls.highestOf(routerId) ? "expired" : "new";
     if (session === undefined) return "new";
     if (routerCall < session.pending) return "repeated";
@@ -76,7 +76,7 @@ export class Sessions {
    * Frees a session slot if the call needs one, by evicting a client session from the older half. If there is none,
    * `remember` evicts the oldest session.
    */
-  makeRoom({ routerId }: RoutedCall): void {
+  evictClientSessionIfFull({ routerId }: RoutedCall): void {
     if (this.#sessions.size < SESSION_CAPACITY || this.#sessions.has(routerId)) return;
     for (const [id] of this.#sessions.oldestFirst().take(SESSION_CAPACITY / 2))
       if (isClientSession(id)) return this.#sessions.delete(id);
@@ -98,8 +98,8 @@ export class Sessions {
     return this.#calls.get(routerId, routerCall)?.answer ?? null;
   }
 
-  #advance(routerId: number, session: Session, pending: number): void {
-    const end = Math.min(pending, session.pending + MAX_RELEASED);
+  #advance(routerId: number, session: RetrySession, pending: number): void {
+    const end = Math.min(pending, session.pending + MAX_EVICTIONS_PER_CALL);
     for (let call = session.pending; call < end; call += 1) this.#calls.delete(routerId, call);
     this.#sessions.set(
       routerId,
@@ -129,7 +129,7 @@ export class Sessions {
   }
 
   /** Adds the next session of a snapshot. Returns false if it is there already or there is no space. */
-  restoreSession(routerId: number, session: Session): boolean {
+  restoreSession(routerId: number, session: RetrySession): boolean {
     return this.#sessions.add(routerId, session);
   }
 }
@@ -137,5 +137,5 @@ export class Sessions {
 /** The content of Sessions at one moment: the calls oldest first, and the session that was used longest ago first. */
 export interface FrozenSessions {
   readonly calls: Iterable<readonly [name: string, call: RememberedCall]>;
-  readonly sessions: Iterable<readonly [routerId: string, session: Session]>;
+  readonly sessions: Iterable<readonly [routerId: string, session: RetrySession]>;
 }

@@ -5,7 +5,7 @@ import { BYTES_PER_KEY, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 
 /** Receives the sizes of one key. `bytes` is 0 for a deleted key. */
-export type FoundSize = (key: ByteString, bytes: number, historyBytes: number) => void;
+export type SizeVisitor = (key: ByteString, bytes: number, historyBytes: number) => void;
 
 /** How many versions are visited between two checks of the step's time budget. */
 const BATCH_VERSIONS = 256;
@@ -14,7 +14,11 @@ const BATCH_VERSIONS = 256;
  * Calls `found` for each key that exists or has history, with its sizes at the revision of the first step. The ranges must be in
  * order, and must not overlap.
  */
-export function* visitSizes(store: StoreReader, ranges: readonly KeyRange[], found: FoundSize): Steps<void> {
+export function* visitSizes(
+  store: StoreReader,
+  ranges: readonly KeyRange[],
+  found: SizeVisitor,
+): Steps<void> {
   const { revision, compactedRevision } = store;
   const pace = store.newPace();
   const batch = Math.min(BATCH_VERSIONS, store.stepKeys);

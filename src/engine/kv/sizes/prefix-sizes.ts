@@ -4,7 +4,7 @@ import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../ke
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import { visitSizes } from "./key-sizes.ts";
-import type { Child, Size, Sizes, SizesQuery } from "./size-types.ts";
+import type { PrefixChild, Size, Sizes, SizesQuery } from "./size-types.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
 class Sum implements Size {
@@ -44,7 +44,7 @@ export function* prefixSizes(
   const total = new Sum();
   const ranking = new Ranking(query);
   let group: Group | null = null;
-  yield* visitSizes(store, partsOf(range, readable ?? [range]), (key, bytes, historyBytes) => {
+  yield* visitSizes(store, readableSubranges(range, readable ?? [range]), (key, bytes, historyBytes) => {
     if (containing !== "" && !key.includes(containing)) return;
     if (group === null || !group.isPrefix || !key.startsWith(group.name)) {
       if (group !== null) ranking.offer(group);
@@ -58,7 +58,7 @@ export function* prefixSizes(
     total.add(keys, bytes, historyBytes);
   });
   if (group !== null) ranking.offer(group);
-  const children = ranking.best().map((each) => childOf(each, separator));
+  const children = ranking.trimToTop().map((each) => childOf(each, separator));
   const { others, otherChildren } = ranking;
   return { revision, total, children, others, otherChildren, partial: readable !== null };
 }
@@ -79,14 +79,14 @@ class Ranking {
 
   offer(group: Group): void {
     if (this.#query.withoutDeleted && group.keys === 0) return;
-    if (this.#scoreOf(group) <= this.#floor) return this.#leaveOut(group);
+    if (this.#scoreOf(group) <= this.#floor) return this.#addToOthers(group);
     this.#kept.push(group);
     this.#keptBytes += nameBytesOf(group);
     if (this.#kept.length > 2 * this.#query.limit || this.#keptBytes > 2 * THRESHOLDS.childNameBytes)
-      this.best();
+      this.trimToTop();
   }
 
-  best(): readonly Group[] {
+  trimToTop(): readonly Group[] {
     // The sort is stable, so equal children stay in the order of their names.
     const kept = this.#kept;
     kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
@@ -97,7 +97,7 @@ class Ranking {
       const group = kept.pop() as Group;
       this.#keptBytes -= nameBytesOf(group);
       this.#floor = this.#scoreOf(group);
-      this.#leaveOut(group);
+      this.#addToOthers(group);
     }
     return kept;
   }
@@ -106,7 +106,7 @@ class Ranking {
     return this.#query.byName ? 0 : bytes + historyBytes;
   }
 
-  #leaveOut({ keys, bytes, historyBytes }: Group): void {
+  #addToOthers({ keys, bytes, historyBytes }: Group): void {
     this.otherChildren += 1;
     this.others.add(keys, bytes, historyBytes);
   }
@@ -116,7 +116,7 @@ function nameBytesOf({ name, firstKey }: Group): number {
   return name.length + Math.max(name.length, firstKey.length);
 }
 
-function childOf(group: Group, separator: ByteString): Child {
+function childOf(group: Group, separator: ByteString): PrefixChild {
   const { name, isPrefix, keys, bytes, historyBytes } = group;
   return { name, isPrefix, stem: stemOf(group, separator), size: { keys, bytes, historyBytes } };
 }
@@ -129,7 +129,7 @@ function stemOf({ name, keys, firstKey, lastKey }: Group, separator: ByteString)
 }
 
 /** Returns the parts of `range` that `readable` covers, in order and without overlaps. */
-function partsOf(range: KeyRange, readable: readonly KeyRange[]): readonly KeyRange[] {
+function readableSubranges(range: KeyRange, readable: readonly KeyRange[]): readonly KeyRange[] {
   const parts: KeyRange[] = [];
   let rest = range;
   for (const each of readable.toSorted((a, b) => Number(a.start > b.start) - Number(a.start < b.start))) {

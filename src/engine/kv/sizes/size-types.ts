@@ -30,7 +30,7 @@ export interface SizesQuery {
   readonly withoutDeleted: boolean;
 }
 
-export interface Child<Bytes = ByteString> {
+export interface PrefixChild<Bytes = ByteString> {
   /** A whole key, or a prefix that ends with the separator. */
   readonly name: Bytes;
   readonly isPrefix: boolean;
@@ -45,7 +45,7 @@ export interface Child<Bytes = ByteString> {
 export interface Sizes<Bytes = ByteString> {
   readonly revision: Revision;
   readonly total: Size;
-  readonly children: readonly Child<Bytes>[];
+  readonly children: readonly PrefixChild<Bytes>[];
   /** How many children are left out, and their sum. */
   readonly otherChildren: number;
   readonly others: Size;

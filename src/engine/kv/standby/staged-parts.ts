@@ -4,7 +4,7 @@
  */
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";
-import { StoredVersion, type Tables } from "../store/stored-version.ts";
+import { StoredVersion, type StoreTables } from "../store/stored-version.ts";
 import { CHECKSUM, type VersionId } from "../store/version-table.ts";
 
 /** Staged parts are numbered in the record's `version` field, starting here. Version 1 marks a block of stamps. */
@@ -15,13 +15,13 @@ export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "vers
 }
 
 export class StagedParts {
-  readonly #tables: Tables;
+  readonly #tables: StoreTables;
   /** The record of each part, keyed by part number from 0. */
   readonly #ids = new Map<number, VersionId>();
   /** The empty key that all these records share, or 0 until it is allocated. */
   #key: KeyRef = 0;
 
-  constructor(tables: Tables) {
+  constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
@@ -57,7 +57,7 @@ export class StagedParts {
 
   clear(): void {
     for (const id of this.#ids.values()) {
-      this.#tables.segments.kill(id);
+      this.#tables.segments.markDead(id);
       this.#tables.versions.free(id);
     }
     this.#ids.clear();

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { AuthState } from "../auth/auth-state.ts";
-import { patiently } from "../damaged-values.ts";
+import { retryAfterRepair } from "../damaged-values.ts";
 import { singleKey } from "../key-range.ts";
 import { NO_LEASE, type LeaseId } from "../key-version.ts";
 import { PLACEHOLDER_TTL_SECONDS, ROOT } from "../log-rules.ts";
@@ -14,13 +14,13 @@ import { itemsIn, type LeaseItem, type VersionItem } from "./items.ts";
 import type { Standby, StandbyStep, StepRefusal } from "./standby-step.ts";
 import { adoptedUsers, parseUsers } from "./users.ts";
 
-interface Stepped {
+interface StateAfterStep {
   readonly store: RevisionStore;
   readonly auth: AuthState;
   readonly standby: Standby;
 }
 
-interface StepContext extends Omit<Stepped, "standby"> {
+interface StepContext extends Omit<StateAfterStep, "standby"> {
   readonly standby: Standby | null;
   /** The log index of the step. */
   readonly index: number;
@@ -30,7 +30,10 @@ interface StepContext extends Omit<Stepped, "standby"> {
   readonly newStore: () => RevisionStore;
 }
 
-export function* takeStep(context: StepContext, step: StandbyStep): Steps<Stepped | StepRefusal> {
+export function* applyStandbyStep(
+  context: StepContext,
+  step: StandbyStep,
+): Steps<StateAfterStep | StepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
   // A claim keeps the stored progress, because the previous agent may have updated it after the new agent read it.
@@ -39,7 +42,7 @@ export function* takeStep(context: StepContext, step: StandbyStep): Steps<Steppe
   const refusal = refusalOf(context, step);
   if (refusal !== null) return refusal;
   const users = step.users === "" ? auth : parseUsers(step.users);
-  const store = users === null ? null : yield* changedStore(context, step);
+  const store = users === null ? null : yield* applyToStore(context, step);
   if (users === null || store === null) return "misfit";
   const loads = (standby?.loads ?? 0) + Number(action === "load");
   const loadIndex = standby === null || action === "load" ? context.index : standby.loadIndex;
@@ -66,7 +69,7 @@ function refusalOf({ store, auth, standby }: StepContext, step: StandbyStep): St
 }
 
 /** Applies a step's data, and returns the resulting store. Returns null if the data is inconsistent with the store. */
-function* changedStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
+function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
   const { store } = context;
   switch (step.action) {
     case "stage":
@@ -75,7 +78,7 @@ function* changedStore(context: StepContext, step: StandbyStep): Steps<RevisionS
     case "load":
       return yield* load(context, step);
     case "apply":
-      if (!(yield* continues(store, step))) return null;
+      if (!(yield* stepMatchesStore(store, step))) return null;
       yield* apply(context, step);
       if (step.parts === 0) return store;
       break;
@@ -98,7 +101,7 @@ export function* everyItem(
   const pace = store.newPace();
   try {
     for (let part = 0; part <= parts; part++) {
-      const bytes = part === parts ? items : yield* patiently(() => store.staged.read(part));
+      const bytes = part === parts ? items : yield* retryAfterRepair(() => store.staged.read(part));
       if (bytes === null) return false;
       for (const item of itemsIn(bytes)) {
         if (!visit(item)) return false;
@@ -113,7 +116,7 @@ export function* everyItem(
 }
 
 /** Returns whether applying the step would reproduce the source's revision and version numbers exactly. */
-export function continues(store: RevisionStore, step: StandbyStep): Steps<boolean> {
+export function stepMatchesStore(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
   let reached = store.revision;
   return everyItem(store, step, (item) => {

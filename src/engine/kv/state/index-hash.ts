@@ -4,7 +4,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../key-version.ts";
 import type { StateReader } from "../state-reader.ts";
 import type { Pace, Steps } from "../steps.ts";
-import { ALL_KEYS } from "../store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../store/revision-store.ts";
 import type { VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
@@ -19,7 +19,7 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Pac
     writer.clear();
     view.prefetch(run, 0, run.length);
     for (const id of run) {
-      const { key, modRevision, createRevision, version, lease } = view.show(id);
+      const { key, modRevision, createRevision, version, lease } = view.moveTo(id);
       writer.field(1, lease);
       writer.range(key);
       const at = writer.reserve(32);
@@ -37,7 +37,7 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Pac
   const release = store.pin(revision);
   try {
     yield* store.visitAt(
-      ALL_KEYS,
+      FULL_KEY_RANGE,
       revision,
       false,
       pace,

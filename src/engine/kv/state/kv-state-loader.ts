@@ -72,7 +72,7 @@ export class KvStateLoader {
     if (kind !== this.#kind) this.#lastIndex = 0;
     this.#kind = kind;
     const isAscii = Buffer.byteLength(section) === section.length;
-    const values = isAscii ? content : content.map(withOneByteEach);
+    const values = isAscii ? content : content.map(toOneByteString);
     return this.#addContent(kind, values, this.#retries) ? null : `section "${kind}" has invalid content`;
   }
 
@@ -140,7 +140,7 @@ export class KvStateLoader {
       case "requests":
         return groupsOf(3, values).every(([name, fingerprint, index]) => {
           if (!isIdPair(name) || !isFingerprint(fingerprint)) return false;
-          return this.#isNext(index) && retries.restoreRequest(name, { fingerprint, index });
+          return this.#acceptNextIndex(index) && retries.restoreRequest(name, { fingerprint, index });
         });
       case "routedCalls":
         return groupsOf(4, values).every(([name, index, revision, response]) => {
@@ -148,7 +148,10 @@ export class KvStateLoader {
           const [routerId = 0, routerCall = 0] = name.split("/").map(Number);
           const answer = revision > 0 ? { revision, response } : response === "" ? null : refusalOf(response);
           if (answer === undefined) return false;
-          return this.#isNext(index) && retries.sessions.restoreCall({ routerId, routerCall, index, answer });
+          return (
+            this.#acceptNextIndex(index) &&
+            retries.sessions.restoreCall({ routerId, routerCall, index, answer })
+          );
         });
       case "sessions":
         return groupsOf(3, values).every(([id, pending, forgotten]) => {
@@ -158,7 +161,7 @@ export class KvStateLoader {
       case "clusterInfo":
         return values.every((text) => {
           const change = typeof text === "string" ? parseInfoChange(text) : null;
-          if (change !== null) this.#clusterInfo = this.#clusterInfo.after(change);
+          if (change !== null) this.#clusterInfo = this.#clusterInfo.withChange(change);
           return change !== null;
         });
       case "lineage":
@@ -187,7 +190,7 @@ export class KvStateLoader {
   }
 
   /** Checks that the log indexes of remembered calls strictly ascend, and do not exceed the applied index. */
-  #isNext(index: unknown): index is number {
+  #acceptNextIndex(index: unknown): index is number {
     if (!isCount(index) || index <= this.#lastIndex || index > this.#appliedIndex) return false;
     this.#lastIndex = index;
     return true;
@@ -235,7 +238,7 @@ function parseSection(section: string): readonly unknown[] {
 }
 
 /** Converts a string to one byte per character, to save memory. JSON.parse returns two-byte strings for non-ASCII input. */
-function withOneByteEach(value: unknown): unknown {
+function toOneByteString(value: unknown): unknown {
   return typeof value === "string" ? Buffer.from(value, "latin1").toString("latin1") : value;
 }
 

@@ -31,7 +31,7 @@ import { authItems } from "../auth/auth-sections.ts";
 import type { ClusterInfo } from "../cluster-info.ts";
 import { SEGMENTS_VERSION } from "../cluster-version.ts";
 import { format4Sections } from "../legacy/format4-keys.ts";
-import { pack, stampFields, type Scalar } from "./sections.ts";
+import { packSections, stampFields, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
 import type { FrozenRetries, RetryWindow } from "../retries/retry-window.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
@@ -74,7 +74,7 @@ export interface FrozenState {
 export function freezeState(state: KvState): FrozenState {
   const { appliedIndex, store, clusterInfo } = state;
   const frozen = new FrozenStore(store, clusterInfo.version >= SEGMENTS_VERSION ? "segments" : "history");
-  const parts = partsOf(state, frozen);
+  const parts = freezeParts(state, frozen);
   let isReleased = false;
   return {
     appliedIndex,
@@ -92,7 +92,7 @@ export function freezeState(state: KvState): FrozenState {
 }
 
 /** Freezes the rest of a state whose store is `frozen`. */
-export function partsOf(
+export function freezeParts(
   { retries, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
   frozen: FrozenStore,
 ): StateParts {
@@ -120,14 +120,14 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
   const { retryCapacity, store } = parts;
   yield JSON.stringify({ retryCapacity });
   yield JSON.stringify({ revisions: [store.revision, store.compactedRevision] });
-  yield* pack("leases", store.leases, ({ id, ttlSeconds }) => [`${id}`, ttlSeconds]);
+  yield* packSections("leases", store.leases, ({ id, ttlSeconds }) => [`${id}`, ttlSeconds]);
   if (store.segments === null) {
     yield* format4Sections(store);
   } else {
-    yield* pack("leaseTimes", leaseTimesOf(store), (item) => item);
+    yield* packSections("leaseTimes", leaseTimesOf(store), (item) => item);
     if (store.stamps.timeMs > 0) yield JSON.stringify({ stamps: stampFields(store.stamps) });
     yield JSON.stringify({ history: [store.historyStart] });
-    yield* pack("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
+    yield* packSections("segments", store.segments, ({ info: { isBase, records, keys, values, dead } }) => {
       const bits = dead.some((byte) => byte !== 0) ? dead.toString("base64") : "";
       return [Number(isBase), records, keys.size, keys.checksum, values.size, values.checksum, bits];
     });
@@ -136,20 +136,20 @@ function* encodeSections(parts: StateParts): Generator<string, void, undefined> 
 }
 
 function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefined> {
-  yield* pack("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
-  yield* pack("routedCalls", parts.calls, ([name, { index, answer }]) => {
+  yield* packSections("requests", parts.requests, ([name, last]) => [name, last.fingerprint, last.index]);
+  yield* packSections("routedCalls", parts.calls, ([name, { index, answer }]) => {
     const { revision, response } =
       typeof answer === "string" ? { revision: 0, response: answer } : (answer ?? NO_ANSWER);
     return [name, index, revision, response];
   });
-  yield* pack("sessions", parts.sessions, ([routerId, { pending, forgotten }]) => [
+  yield* packSections("sessions", parts.sessions, ([routerId, { pending, forgotten }]) => [
     routerId,
     pending,
     forgotten,
   ]);
-  yield* pack("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
+  yield* packSections("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
   if (parts.lineage?.checksum) yield JSON.stringify({ lineage: lineageFields(parts.lineage) });
-  for (const [name, items] of authItems(parts.auth)) yield* pack(name, items, (item) => item);
+  for (const [name, items] of authItems(parts.auth)) yield* packSections(name, items, (item) => item);
 }
 
 function* leaseTimesOf(store: FrozenStore): Generator<readonly Scalar[], void, undefined> {

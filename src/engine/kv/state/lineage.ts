@@ -13,10 +13,10 @@
 import { crc32 } from "node:zlib";
 
 /** The number of lineage samples to keep. A term adds about two. */
-export const MAX_WAYPOINTS = 512;
+export const MAX_LINEAGE_SAMPLES = 512;
 
 /** The fields of a Raft entry that the lineage checksum covers. */
-export interface SummedEntry {
+export interface ChecksummedEntry {
   readonly index: number;
   readonly term: number;
   readonly payload:
@@ -25,7 +25,7 @@ export interface SummedEntry {
     | { readonly kind: "command"; readonly command: Buffer };
 }
 
-export interface Waypoint {
+export interface LineageSample {
   readonly index: number;
   /** The running checksum after the entry. */
   readonly checksum: number;
@@ -35,7 +35,7 @@ export interface Lineage {
   /** The running checksum after the last applied entry, or 0 before the first sample. */
   readonly checksum: number;
   /** The lineage samples, oldest first. Empty before the first command of cluster version 4. */
-  readonly waypoints: readonly Waypoint[];
+  readonly waypoints: readonly LineageSample[];
   /** Whether the next entry is sampled even if it is a command. */
   readonly isOpen: boolean;
 }
@@ -43,14 +43,14 @@ export interface Lineage {
 export const NO_LINEAGE: Lineage = { checksum: 0, waypoints: [], isOpen: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
-export function checksumAfter(checksum: number, { index, term, payload }: SummedEntry): number {
+export function checksumAfter(checksum: number, { index, term, payload }: ChecksummedEntry): number {
   if (payload.kind === "command") return crc32(payload.command, checksum) || 1;
   const ids = payload.kind === "configuration" ? payload.configuration.map(({ id }) => id) : [];
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
 }
 
 /** Returns the checksum of the last lineage sample at or before an applied entry; 0 if that is not known. */
-export function waypointAt(waypoints: readonly Waypoint[], index: number): number {
+export function sampleChecksumAt(waypoints: readonly LineageSample[], index: number): number {
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
@@ -58,36 +58,39 @@ export function waypointAt(waypoints: readonly Waypoint[], index: number): numbe
 export const BEFORE_LOAD = 2 ** 32;
 
 /** Returns the lineage samples for archives, where history begins at a standby's last load. Members compare the full lineage. */
-export function waypointsSinceLoad(waypoints: readonly Waypoint[], loadIndex: number): readonly Waypoint[] {
+export function samplesSinceLoad(
+  waypoints: readonly LineageSample[],
+  loadIndex: number,
+): readonly LineageSample[] {
   return [
     { index: 1, checksum: BEFORE_LOAD },
-    { index: loadIndex, checksum: waypointAt(waypoints, loadIndex) },
+    { index: loadIndex, checksum: sampleChecksumAt(waypoints, loadIndex) },
     ...waypoints.filter(({ index }) => index > loadIndex),
   ];
 }
 
 export class LineageRecorder {
   #checksum: number;
-  #waypoints: readonly Waypoint[];
-  #isOpen: boolean;
+  #samples: readonly LineageSample[];
+  #samplesNextEntry: boolean;
 
   constructor({ checksum, waypoints, isOpen }: Lineage = NO_LINEAGE) {
-    [this.#checksum, this.#waypoints, this.#isOpen] = [checksum, waypoints, isOpen];
+    [this.#checksum, this.#samples, this.#samplesNextEntry] = [checksum, waypoints, isOpen];
   }
 
   get present(): Lineage {
-    return { checksum: this.#checksum, waypoints: this.#waypoints, isOpen: this.#isOpen };
+    return { checksum: this.#checksum, waypoints: this.#samples, isOpen: this.#samplesNextEntry };
   }
 
-  add(entry: SummedEntry): void {
+  add(entry: ChecksummedEntry): void {
     const isCommand = entry.payload.kind === "command";
     // The lineage starts at the first command, because unrelated clusters begin with the same no-op.
     if (!isCommand && this.#checksum === 0) return;
     this.#checksum = checksumAfter(this.#checksum, entry);
-    if (isCommand && !this.#isOpen) return;
-    this.#isOpen = !isCommand;
+    if (isCommand && !this.#samplesNextEntry) return;
+    this.#samplesNextEntry = !isCommand;
     const waypoint = { index: entry.index, checksum: this.#checksum };
-    this.#waypoints = [...this.#waypoints, waypoint].slice(-MAX_WAYPOINTS);
+    this.#samples = [...this.#samples, waypoint].slice(-MAX_LINEAGE_SAMPLES);
   }
 }
 

@@ -17,7 +17,7 @@ const NULL_LENGTH = SECTION_LENGTH / 1024;
  * Packs items into JSON sections, skipping nulls. Many nulls produce an empty section, so that the caller can yield to
  * other work.
  */
-export function* pack<T>(
+export function* packSections<T>(
   name: string,
   items: Iterable<T | null>,
   flatten: (item: T) => readonly Scalar[],

@@ -1,10 +1,10 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
-import type { Lease } from "../leases.ts";
-import { inParts } from "../sorting.ts";
+import type { LeaseRecord } from "../leases.ts";
+import { forEachBatch } from "../sorting.ts";
 import type { Pace, Steps } from "../steps.ts";
-import type { GiveWay } from "./pins.ts";
-import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
+import type { PinEvictionHandler } from "./pins.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
@@ -32,7 +32,7 @@ export class FrozenStore {
   /** The number of keys. */
   readonly size: number;
   /** The leases, oldest first. */
-  readonly leases: readonly Pick<Lease, "id" | "ttlSeconds" | "grantIndex">[];
+  readonly leases: readonly Pick<LeaseRecord, "id" | "ttlSeconds" | "grantIndex">[];
   /** A copy of each lease's `remainingSeconds`, because the store updates that field in place. */
   readonly remainingSeconds: readonly (number | null)[];
   readonly stamps: StampState;
@@ -45,9 +45,13 @@ export class FrozenStore {
   #stampStarts: readonly Revision[] | null = null;
 
   /** `needs`: what will be read. For "segments", no transaction may be running. */
-  constructor(store: RevisionStore, needs: "keys" | "history" | "segments", giveWay: GiveWay | null = null) {
+  constructor(
+    store: RevisionStore,
+    needs: "keys" | "history" | "segments",
+    onEvict: PinEvictionHandler | null = null,
+  ) {
     this.#store = store;
-    if (needs === "segments") while (store.deletions.recordSome());
+    if (needs === "segments") while (store.deletions.writeDeferredBatch());
     this.revision = store.revision;
     this.compactedRevision = store.compactedRevision;
     this.historyStart = store.historyStart;
@@ -62,13 +66,13 @@ export class FrozenStore {
         : null;
     this.release =
       this.segments === null
-        ? store.pin(needs === "keys" ? store.revision : store.compactedRevision, giveWay)
+        ? store.pin(needs === "keys" ? store.revision : store.compactedRevision, onEvict)
         : holdSegments(this.segments);
   }
 
   /** Returns the versions of the keys, in order; null for a key that has none. */
   versions(revision: Revision = this.revision): Iterable<LiveVersion | null> {
-    return this.#store.versionsAt(ALL_KEYS, revision);
+    return this.#store.versionsAt(FULL_KEY_RANGE, revision);
   }
 
   /** Returns the versions that predate `changes` and are still live at the compacted revision, sorted by revision. */
@@ -78,9 +82,9 @@ export class FrozenStore {
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
-    yield* store.visitAt(ALL_KEYS, Math.max(1, this.compactedRevision), false, pace, (id) => {
+    yield* store.visitAt(FULL_KEY_RANGE, Math.max(1, this.compactedRevision), false, pace, (id) => {
       if (store.versions.wide(id, MOD) >= end) return true;
-      if (count === ids.length) ids = doubled(ids);
+      if (count === ids.length) ids = withDoubleCapacity(ids);
       ids[count++] = id;
       return true;
     });
@@ -144,7 +148,7 @@ export class FrozenStore {
   }
 }
 
-function doubled(ids: Uint32Array): Uint32Array {
+function withDoubleCapacity(ids: Uint32Array): Uint32Array {
   const larger = new Uint32Array(2 * ids.length);
   larger.set(ids);
   return larger;
@@ -159,7 +163,7 @@ function* sortedByDigit(
 ): Steps<Uint32Array> {
   const digits = new Uint16Array(ids.length);
   const places = new Uint32Array(THRESHOLDS.revisionRadix + 1);
-  yield* inParts(ids.length, pace, (start, end) => {
+  yield* forEachBatch(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
       digits[at] = (versions.wide(ids[at] as VersionId, MOD) / unit) & (THRESHOLDS.revisionRadix - 1);
     for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
@@ -167,7 +171,7 @@ function* sortedByDigit(
   for (let digit = 1; digit < THRESHOLDS.revisionRadix; digit++)
     (places[digit] as number) += places[digit - 1] as number;
   const sorted = new Uint32Array(ids.length);
-  yield* inParts(ids.length, pace, (start, end) => {
+  yield* forEachBatch(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
       sorted[(places[digits[at] as number] as number)++] = ids[at] as VersionId;
   });

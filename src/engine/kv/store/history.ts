@@ -1,15 +1,15 @@
 /** The store's change history: the version id of each change that has not been freed, oldest first. */
 import { firstWhere } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
-import { StoredVersion, type Tables } from "./stored-version.ts";
-import { FORMER, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
+import { StoredVersion, type StoreTables } from "./stored-version.ts";
+import { PREVIOUS, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
 /** Counts the changes since the store was loaded. */
 export type ChangeNumber = number;
 
-export class History {
-  readonly #tables: Tables;
+export class ChangeHistory {
+  readonly #tables: StoreTables;
   readonly #pages: Uint32Array[] = [];
   /** The first change of the first page. */
   #base: ChangeNumber = 0;
@@ -18,7 +18,7 @@ export class History {
   /** The disk space that the history retains for replaced versions and deletions. The store updates it. */
   byteLength = 0;
 
-  constructor(tables: Tables) {
+  constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
@@ -96,7 +96,7 @@ export class History {
   /** Returns the version that a change has replaced; null if there was none, or if a compaction has freed it. */
   formerOf({ id, key, modRevision }: KeyVersion): KeyVersion | null {
     const { versions } = this.#tables;
-    const former = versions.wide(id, MOD) === modRevision ? versions.get(id, FORMER) : NO_VERSION;
+    const former = versions.wide(id, MOD) === modRevision ? versions.get(id, PREVIOUS) : NO_VERSION;
     return former === NO_VERSION ? null : new StoredVersion(this.#tables, former, key);
   }
 }

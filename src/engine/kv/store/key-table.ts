@@ -109,7 +109,9 @@ export class KeyTable {
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
     const first =
-      shorter - known < 2 * THRESHOLDS.keyRunBytes ? known : skipShared(buffer, start, key, known, shorter);
+      shorter - known < 2 * THRESHOLDS.keyRunBytes
+        ? known
+        : skipCommonPrefix(buffer, start, key, known, shorter);
     // `~at` equals `-at - 1`, but avoids -0. That would make the compiler use doubles here, and a search twice as slow.
     for (let at = first; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
@@ -154,7 +156,13 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
 }
 
 /** Returns a lower bound on the common prefix length of `key` and the key at `start`, between `known` and `length`. */
-function skipShared(buffer: Buffer, start: number, key: ByteString, known: number, length: number): number {
+function skipCommonPrefix(
+  buffer: Buffer,
+  start: number,
+  key: ByteString,
+  known: number,
+  length: number,
+): number {
   let at = known;
   for (let run = THRESHOLDS.keyRunBytes; run >= THRESHOLDS.keyRunBytes && at < length;) {
     const end = Math.min(length, at + run);

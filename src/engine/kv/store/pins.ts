@@ -5,11 +5,11 @@ import type { Revision } from "../key-version.ts";
 export type Pressure = "near" | "reached";
 
 /** Asks the holder of a pin to release it. */
-export type GiveWay = (pressure: Pressure) => void;
+export type PinEvictionHandler = (pressure: Pressure) => void;
 
 interface Pin {
   readonly revision: Revision;
-  readonly giveWay: GiveWay | null;
+  readonly giveWay: PinEvictionHandler | null;
 }
 
 /** Tracks the revisions that long-running readers have pinned, so that compaction does not free their data. */
@@ -18,7 +18,7 @@ export class Pins {
   /** Caches the oldest pinned revision and its number of pins. A count of 0 means that the cache is stale. */
   #oldest: Revision = Infinity;
   #oldestCount = 0;
-  #endsWithLast = false;
+  #isStoreReplaced = false;
 
   /** How many pins are held now. */
   get size(): number {
@@ -29,16 +29,16 @@ export class Pins {
   get revision(): Revision {
     if (this.#oldestCount > 0) return this.#oldest;
     this.#oldest = Infinity;
-    for (const { revision } of this.#pins) this.#count(revision);
+    for (const { revision } of this.#pins) this.#trackOldest(revision);
     return this.#oldest;
   }
 
   /** Pins a revision, and returns an idempotent release function. A reader without the eviction callback must finish soon. */
-  add(revision: Revision, giveWay: GiveWay | null = null): () => void {
-    assert(!this.#endsWithLast || this.size > 0, "a replaced store is pinned before its files are closed");
-    const pin = { revision, giveWay };
+  add(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
+    assert(!this.#isStoreReplaced || this.size > 0, "a replaced store is pinned before its files are closed");
+    const pin = { revision, giveWay: onEvict };
     this.#pins.add(pin);
-    if (this.#oldestCount > 0) this.#count(revision);
+    if (this.#oldestCount > 0) this.#trackOldest(revision);
     return () => {
       if (this.#pins.delete(pin) && revision === this.#oldest && this.#oldestCount > 0)
         this.#oldestCount -= 1;
@@ -46,18 +46,18 @@ export class Pins {
   }
 
   /** Asks the holders of pins older than `revision` to release them. Returns how many did. */
-  press(revision: Revision, pressure: Pressure): number {
+  evictBefore(revision: Revision, pressure: Pressure): number {
     const { size } = this;
     for (const pin of this.#pins) if (pin.revision < revision) pin.giveWay?.(pressure);
     return size - this.size;
   }
 
   /** Marks the store as replaced. Its files are closed when the last pin is released. */
-  endWithLast(): void {
-    this.#endsWithLast = true;
+  markStoreReplaced(): void {
+    this.#isStoreReplaced = true;
   }
 
-  #count(revision: Revision): void {
+  #trackOldest(revision: Revision): void {
     if (revision < this.#oldest) [this.#oldest, this.#oldestCount] = [revision, 0];
     if (revision === this.#oldest) this.#oldestCount += 1;
   }

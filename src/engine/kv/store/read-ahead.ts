@@ -4,7 +4,7 @@
  * algorithm, so that a range slightly larger than the cache does not thrash it.
  */
 import { crc32 } from "node:zlib";
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import type { Spool } from "./spool.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
@@ -90,7 +90,7 @@ export class ReadAhead {
     try {
       values.readInto(bytes, 0, length, offset);
     } catch (error) {
-      if (isDamage(error)) return null;
+      if (isCorruptionError(error)) return null;
       throw error;
     }
     const block = { bytes, length, isUsed: false };

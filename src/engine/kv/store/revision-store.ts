@@ -20,12 +20,12 @@ import type { KeyRange } from "../key-range.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { Pace, type Steps } from "../steps.ts";
-import { Deletions } from "./writing/deletions.ts";
-import { History, type ChangeNumber } from "./history.ts";
+import { KeyDeleter } from "./writing/deletions.ts";
+import { ChangeHistory, type ChangeNumber } from "./history.ts";
 import { KeyIndex } from "./index/key-index.ts";
 import { KeyTable } from "./key-table.ts";
 import { SkipPointers } from "./index/skip-pointers.ts";
-import type { GiveWay } from "./pins.ts";
+import type { PinEvictionHandler } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
 import { StoreCounts } from "./store-counts.ts";
@@ -34,7 +34,7 @@ import type { StoreReader, StoreUsage, VersionNumber } from "./store-reader.ts";
 import { StoredVersion } from "./stored-version.ts";
 import {
   CREATE,
-  FORMER,
+  PREVIOUS,
   KEY,
   LENGTH,
   MOD,
@@ -42,7 +42,7 @@ import {
   OFFSET,
   ROW_BYTES,
   SEGMENT,
-  VERSION,
+  KEY_VERSION,
   VersionTable,
   type VersionId,
 } from "./version-table.ts";
@@ -51,7 +51,7 @@ import { Reclaimer } from "./writing/reclaimer.ts";
 import { StoreWriter } from "./writing/store-writer.ts";
 import { StagedParts } from "../standby/staged-parts.ts";
 
-export const ALL_KEYS: KeyRange = { start: "", end: null };
+export const FULL_KEY_RANGE: KeyRange = { start: "", end: null };
 
 export class RevisionStore implements StoreReader, QueriedStore {
   readonly leases = new Leases();
@@ -59,10 +59,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly versions = new VersionTable();
   readonly segments = new SegmentSet(this.keys, this.versions);
   readonly index = new KeyIndex(this.keys, this.versions);
-  readonly history = new History(this);
+  readonly history = new ChangeHistory(this);
   readonly stamps = new Stamps(this);
   readonly staged = new StagedParts(this);
-  readonly deletions = new Deletions(this);
+  readonly deletions = new KeyDeleter(this);
   readonly reclaimer: Reclaimer = new Reclaimer(this, this.deletions);
   readonly writer: StoreWriter = new StoreWriter(this, this.deletions, this.reclaimer);
   readonly #skipPointers = new SkipPointers(this.versions);
@@ -161,11 +161,11 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   readValue(id: VersionId, target: Buffer): void {
-    this.segments.readOneOfMany(id, target, 0);
+    this.segments.readCached(id, target, 0);
   }
 
-  checkKnown(id: VersionId): void {
-    if (this.segments.damaged.missing.size > 0) this.segments.checkKnown(id);
+  throwIfDamaged(id: VersionId): void {
+    if (this.segments.damaged.missing.size > 0) this.segments.throwIfDamaged(id);
   }
 
   keyOf(id: VersionId): ByteString {
@@ -173,7 +173,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   formerIdOf(id: VersionId): VersionId | null {
-    const former = this.versions.get(id, FORMER);
+    const former = this.versions.get(id, PREVIOUS);
     return former === NO_VERSION ? null : former;
   }
 
@@ -191,7 +191,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
     const { keys, versions } = this;
     if (field === "valueLength") return versions.get(id, LENGTH);
     if (field === "keyLength") return keys.lengthOf(versions.get(id, KEY));
-    return versions.wide(id, field === "modRevision" ? MOD : field === "createRevision" ? CREATE : VERSION);
+    return versions.wide(
+      id,
+      field === "modRevision" ? MOD : field === "createRevision" ? CREATE : KEY_VERSION,
+    );
   }
 
   visitAt(
@@ -233,8 +236,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     this.#skipPointers.clear();
   }
 
-  pin(revision: Revision, giveWay: GiveWay | null = null): () => void {
-    return this.segments.pins.add(revision, giveWay);
+  pin(revision: Revision, onEvict: PinEvictionHandler | null = null): () => void {
+    return this.segments.pins.add(revision, onEvict);
   }
 
   /** Completes a store that is being built. */

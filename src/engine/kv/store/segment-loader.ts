@@ -10,7 +10,7 @@ import {
   type RecordHead,
   type SegmentInfo,
 } from "./value-segment.ts";
-import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
+import { CHECKSUM, PREVIOUS, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 import { isCount } from "../state/sections.ts";
 import { isStagedRecord } from "../standby/staged-parts.ts";
 
@@ -106,7 +106,7 @@ export class SegmentLoader {
     const isChange = modRevision >= this.#historyStart;
     if (isChange ? this.segment.isBase : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), FORMER);
+    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), PREVIOUS);
     return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
   }
 
@@ -131,6 +131,6 @@ export class SegmentLoader {
     const { versions, segments } = this.#store;
     versions.set(id, LENGTH, head.valueLength);
     versions.set(id, CHECKSUM, head.valueChecksum | 0);
-    segments.locate(id, this.segment, this.#handle, this.#valueOffset);
+    segments.setLocation(id, this.segment, this.#handle, this.#valueOffset);
   }
 }

@@ -2,10 +2,10 @@
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
-import { DamagedValue, DamagedValues, type ValueName, UnreadableError } from "../damaged-values.ts";
+import { DamagedValue, DamagedValues, type ValueIdentity, UnreadableError } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
@@ -21,7 +21,7 @@ import {
   OFFSET,
   RECORD,
   SEGMENT,
-  VERSION,
+  KEY_VERSION,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
@@ -31,7 +31,7 @@ import { chooseVictim, type Victim } from "./victim-choice.ts";
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
 
 /** Values of at least this fraction of a chunk are written straight from their log entry's buffer, without a copy. */
-const SHARED_VALUE_SHARE = 1 / 8;
+const ZERO_COPY_FRACTION = 1 / 8;
 
 /** When garbage collection hits a damaged value, it scans this far ahead for more, so that they are repaired together. */
 const LOOK_AHEAD_RECORDS = 512;
@@ -61,14 +61,14 @@ export class SegmentSet {
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
   /** The damaged value at which the last look-ahead started, so that the scan is not repeated. */
-  #lookedFrom: VersionId = NO_VERSION;
+  #lookAheadStart: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
   #hasUnwritten = false;
   #isReplaced = false;
   /** The history start at which nothing was worth collecting. Reset when a record dies or a segment is sealed. */
-  #tidyAt: Revision | null = null;
+  #nothingToCollectAt: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
@@ -125,7 +125,7 @@ export class SegmentSet {
     const segment = this.#segmentOf(id);
     const { missing, copies } = this.damaged;
     if (missing.size + copies.size > 0) {
-      this.checkKnown(id);
+      this.throwIfDamaged(id);
       if (copies.get(id)?.copy(target, at) !== undefined) return;
     }
     try {
@@ -137,9 +137,9 @@ export class SegmentSet {
         versions.get(id, CHECKSUM),
       );
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
       segment.markDamaged(error.message);
-      throw this.damaged.note(id, this.#nameOf(id), error.message);
+      throw this.damaged.recordDamage(id, this.#nameOf(id), error.message);
     }
   }
 
@@ -148,19 +148,19 @@ export class SegmentSet {
     for (const segment of this.#segments.values()) {
       for (let record = 0; record < segment.records; record++) {
         const id = segment.idOf(record);
-        if (id !== NO_VERSION) this.readOneOfMany(id, Buffer.allocUnsafe(this.#versions.get(id, LENGTH)), 0);
+        if (id !== NO_VERSION) this.readCached(id, Buffer.allocUnsafe(this.#versions.get(id, LENGTH)), 0);
       }
     }
   }
 
   /** Throws DamagedValue if the value is known to be damaged and has not been repaired. */
-  checkKnown(id: VersionId): void {
+  throwIfDamaged(id: VersionId): void {
     const known = this.damaged.missing.get(id);
     if (known !== undefined) throw known;
   }
 
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
-  mend(damaged: DamagedValue, bytes: Uint8Array): void {
+  repairValue(damaged: DamagedValue, bytes: Uint8Array): void {
     if (this.damaged.accept(damaged, bytes)) this.#segmentOf(damaged.id).markDamaged(damaged.message);
   }
 
@@ -170,7 +170,7 @@ export class SegmentSet {
   }
 
   /** Reads a value through the read-ahead cache, for callers that read many. Throws DamagedValue. */
-  readOneOfMany(id: VersionId, target: Buffer, at: number): void {
+  readCached(id: VersionId, target: Buffer, at: number): void {
     const versions = this.#versions;
     const { values } = this.#segmentOf(id);
     const handle = versions.get(id, SEGMENT);
@@ -198,7 +198,7 @@ export class SegmentSet {
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
-    if (typeof value !== "string" && value.length >= SHARED_VALUE_SHARE * this.tuning.chunkBytes) {
+    if (typeof value !== "string" && value.length >= ZERO_COPY_FRACTION * this.tuning.chunkBytes) {
       const bytes = value.bytes.subarray(value.start, value.start + value.length);
       checksum = crc32(bytes);
       values.share(bytes, checksum);
@@ -212,7 +212,7 @@ export class SegmentSet {
     const lost = typeof value !== "string" && "lost" in value ? value.lost : null;
     this.#versions.set(id, LENGTH, value.length);
     this.#versions.set(id, CHECKSUM, (lost === null ? checksum : lost.value.valueChecksum) | 0);
-    if (lost !== null) this.damaged.note(id, this.#nameOf(id), lost.message);
+    if (lost !== null) this.damaged.recordDamage(id, this.#nameOf(id), lost.message);
     this.#appendRecord(segment, handle, id, offset);
   }
 
@@ -225,7 +225,7 @@ export class SegmentSet {
   /** Calls `write` to append deletion records to the `reserved` segment, or to the head segment. Returns the handle used. */
   appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
     let handle = reserved ?? this.#headFor(false);
-    if (reserved !== null && this.#endsHere(reserved)) handle = this.#insertBeside(reserved, 1);
+    if (reserved !== null && this.#sealIfFull(reserved)) handle = this.#insertBeside(reserved, 1);
     const segment = this.#segmentAt(handle);
     const { size } = segment;
     write(segment, handle);
@@ -237,7 +237,7 @@ export class SegmentSet {
   seal(handle: number): void {
     this.#segments.get(handle)?.seal();
     this.#hasUnwritten = true;
-    this.#tidyAt = null;
+    this.#nothingToCollectAt = null;
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
@@ -249,7 +249,7 @@ export class SegmentSet {
   }
 
   /** Registers a version as the next record of a segment, and stores that location in its row. */
-  locate(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
+  setLocation(id: VersionId, segment: ValueSegment, handle: number, offset: number): void {
     const bytes = this.bytesOf(id);
     this.#versions.set(id, SEGMENT, handle);
     this.#versions.set(id, OFFSET, offset);
@@ -257,7 +257,7 @@ export class SegmentSet {
     this.#liveBytes += bytes;
   }
 
-  kill(id: VersionId): void {
+  markDead(id: VersionId): void {
     if (this.damaged.missing.size + this.damaged.copies.size > 0) this.damaged.forget(id);
     this.#killRecord(id);
   }
@@ -266,7 +266,7 @@ export class SegmentSet {
     const bytes = this.bytesOf(id);
     this.#segmentOf(id).kill(this.#versions.get(id, RECORD), bytes);
     this.#liveBytes -= bytes;
-    this.#tidyAt = null;
+    this.#nothingToCollectAt = null;
   }
 
   /** Returns the size of a version on disk. */
@@ -310,21 +310,21 @@ export class SegmentSet {
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
     // If no value was repaired or lost, only dead data was damaged. That counts as one repair.
-    if (segment.damage !== null && (victim.mended > 0 || !segment.hasLostValues))
-      this.onRepaired?.(segment.damage, Math.max(1, victim.mended));
+    if (segment.damage !== null && (victim.repairedValues > 0 || !segment.hasLostValues))
+      this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValues));
     return true;
   }
 
-  #endCollection({ heir }: Victim): void {
-    this.#segments.get(heir)?.seal();
-    this.#hasUnwritten ||= heir !== -1;
+  #endCollection({ replacement }: Victim): void {
+    this.#segments.get(replacement)?.seal();
+    this.#hasUnwritten ||= replacement !== -1;
     this.#victim = null;
   }
 
   /** Retires all segments when another store replaces this one. Readers with pins can still finish. */
   retireAll(): void {
     this.#retired = this.#retired.concat([...this.#segments.values()]);
-    this.pins.endWithLast();
+    this.pins.markStoreReplaced();
     this.#isReplaced = true;
     this.#hasUnwritten = false;
   }
@@ -347,22 +347,22 @@ export class SegmentSet {
   }
 
   #chooseVictim(historyStart: Revision): Victim | null {
-    if (this.damaged.hasNewSegment) this.#tidyAt = null;
+    if (this.damaged.hasNewSegment) this.#nothingToCollectAt = null;
     this.damaged.hasNewSegment = false;
-    if (this.#tidyAt === historyStart) return null;
+    if (this.#nothingToCollectAt === historyStart) return null;
     const readable = new Map(this.#segments);
     for (const { id, search } of this.damaged.missing.values())
       if (search === "unreadable") readable.delete(this.#versions.get(id, SEGMENT));
     const victim = chooseVictim(readable, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
-      this.#tidyAt = historyStart;
+      this.#nothingToCollectAt = historyStart;
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], record: 0, heir: -1, mended: 0 };
+    return { handle: victim[0], record: 0, replacement: -1, repairedValues: 0 };
   }
 
-  #nameOf(id: VersionId): ValueName {
+  #nameOf(id: VersionId): ValueIdentity {
     const versions = this.#versions;
     return {
       key: this.#keys.text(versions.get(id, KEY)),
@@ -377,30 +377,30 @@ export class SegmentSet {
     const value = Buffer.allocUnsafe(this.#versions.get(id, LENGTH));
     const damaged = this.#tryRead(id, value);
     if (damaged === null) {
-      if (this.damaged.copies.delete(id)) victim.mended += 1;
+      if (this.damaged.copies.delete(id)) victim.repairedValues += 1;
       return value;
     }
     if (damaged.search === "abandoned") throw damaged;
     if (damaged.search !== "lost") return null;
     this.#segmentOf(id).hasLostValues = true;
-    return this.recoverableStateOf(id);
+    return this.readUnverified(id);
   }
 
   /** Returns a value's raw bytes without verifying them, zero-filled past the end of the file. Returns null on an I/O error. */
-  recoverableStateOf(id: VersionId): Buffer | null {
+  readUnverified(id: VersionId): Buffer | null {
     const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
     try {
       this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, OFFSET));
     } catch (error) {
       if (error instanceof UnreadableError) return null;
-      if (!isDamage(error)) throw error;
+      if (!isCorruptionError(error)) throw error;
     }
     return bytes;
   }
 
   #lookAhead(segment: ValueSegment, from: number): void {
-    if (this.#lookedFrom === segment.idOf(from)) return;
-    this.#lookedFrom = segment.idOf(from);
+    if (this.#lookAheadStart === segment.idOf(from)) return;
+    this.#lookAheadStart = segment.idOf(from);
     const pace = new Pace(Infinity, this.tuning.nowMs);
     for (let [at, bytes] = [from, 0]; at < from + LOOK_AHEAD_RECORDS && bytes < LOOK_AHEAD_BYTES; at++) {
       const id = segment.idOf(at);
@@ -414,9 +414,9 @@ export class SegmentSet {
 
   #tryRead(id: VersionId, target: Buffer): DamagedValue | null {
     try {
-      this.checkKnown(id);
+      this.throwIfDamaged(id);
       if (this.damaged.copies.has(id)) this.readValue(id, target, 0);
-      else this.readOneOfMany(id, target, 0);
+      else this.readCached(id, target, 0);
       return null;
     } catch (error) {
       if (error instanceof DamagedValue) return error;
@@ -426,7 +426,7 @@ export class SegmentSet {
 
   /** Moves a version to the segment that replaces `victim`, or to a base segment if `victim` is null. */
   #move(id: VersionId, value: Buffer, victim: Victim | null): void {
-    const handle = victim === null ? this.#headFor(true) : this.#heirOf(victim);
+    const handle = victim === null ? this.#headFor(true) : this.#replacementOf(victim);
     const to = this.#segmentAt(handle);
     const { length } = value;
     const offset = to.values.size;
@@ -439,9 +439,9 @@ export class SegmentSet {
   }
 
   /** Returns the victim's replacement, which directly precedes it so that changes always stay in order. */
-  #heirOf(victim: Victim): number {
-    if (victim.heir === -1) victim.heir = this.#insertBeside(victim.handle, 0);
-    return victim.heir;
+  #replacementOf(victim: Victim): number {
+    if (victim.replacement === -1) victim.replacement = this.#insertBeside(victim.handle, 0);
+    return victim.replacement;
   }
 
   /** Adds a segment of changes right before another one (0) or after it (1). Returns its handle. */
@@ -466,14 +466,14 @@ export class SegmentSet {
     writeRecordHead(tail, at, {
       modRevision,
       createRevision: versions.wide(id, CREATE),
-      version: versions.wide(id, VERSION),
+      version: versions.wide(id, KEY_VERSION),
       lease: versions.lease(id),
       valueLength,
       valueChecksum: versions.get(id, CHECKSUM),
       keyLength,
     });
     this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);
-    this.locate(id, segment, handle, offset);
+    this.setLocation(id, segment, handle, offset);
     if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
     this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
@@ -482,7 +482,7 @@ export class SegmentSet {
   /** Returns the handle of the segment that gets the next version. */
   #headFor(isBase: boolean): number {
     const head = isBase ? this.#baseHead : this.#changesHead;
-    if (!this.#endsHere(head)) return head;
+    if (!this.#sealIfFull(head)) return head;
     const next = this.adopt(new ValueSegment(isBase));
     if (isBase) this.#baseHead = next;
     else this.#changesHead = next;
@@ -490,7 +490,7 @@ export class SegmentSet {
   }
 
   /** Returns whether a segment takes no more records. Seals it if it is full. */
-  #endsHere(handle: number): boolean {
+  #sealIfFull(handle: number): boolean {
     const segment = this.#segments.get(handle);
     if (segment === undefined || segment.isSealed) return true;
     const maxBytes = Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#size / 64));

@@ -19,7 +19,7 @@ interface Chunk {
 }
 
 /** A pool of written chunk buffers. Reusing them helps the CPU cache, and reduces garbage. */
-const spare: Buffer[] = [];
+const bufferPool: Buffer[] = [];
 const MAX_SPARE = 4;
 const MAX_SPARE_BYTES = 256 * 1024;
 
@@ -87,7 +87,8 @@ export class Spool {
         Math.min(chunkBytes, Math.max(4096, this.#isLastShared ? 0 : this.#size)),
       );
       this.#isLastShared = false;
-      const whole = spare.at(-1)?.length === size ? (spare.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
+      const whole =
+        bufferPool.at(-1)?.length === size ? (bufferPool.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
       last = { bytes: whole, whole, offset: this.#size };
       this.#chunks.push(last);
       this.#isOpen = true;
@@ -113,7 +114,7 @@ export class Spool {
     const { bytes, whole, offset } = this.#chunks.pop() as Chunk;
     this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), whole, offset });
     this.#isOpen = false;
-    this.wrote(this.#writtenBytes);
+    this.markWritten(this.#writtenBytes);
   }
 
   /**
@@ -129,13 +130,14 @@ export class Spool {
   }
 
   /** Records that the first `size` bytes are readable from the file, and releases their chunks. */
-  wrote(size: number): void {
+  markWritten(size: number): void {
     this.#writtenBytes = size;
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
       if (first.offset + first.bytes.length > size) return;
       this.#chunks.shift();
       const { whole } = first;
-      if (whole !== null && whole.length <= MAX_SPARE_BYTES && spare.push(whole) > MAX_SPARE) spare.shift();
+      if (whole !== null && whole.length <= MAX_SPARE_BYTES && bufferPool.push(whole) > MAX_SPARE)
+        bufferPool.shift();
     }
   }
 

@@ -10,7 +10,7 @@ import { timeAfter } from "../history/time-search.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
 import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
-import { StoredVersion, type Tables } from "./stored-version.ts";
+import { StoredVersion, type StoreTables } from "./stored-version.ts";
 import { MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 
 /** A backward clock jump: the time of `revision` is before `fromMs`, the time of the previous revision. */
@@ -30,7 +30,7 @@ export interface StampState {
   readonly stepBack: StepBack | null;
 }
 
-interface Held {
+interface BlockRef {
   /** The reference count: how many stored versions belong to the block's revisions. */
   versions: number;
   /** The row of the block's record. NO_VERSION for the newest block, and for a lost one. */
@@ -38,7 +38,7 @@ interface Held {
 }
 
 /** The memory overhead of a block, excluding its row. */
-const HELD_BYTES = 80;
+const BLOCK_OVERHEAD_BYTES = 80;
 
 /** Returns whether a record holds a block of stamps. A real key never has version 1 without a create revision. */
 export function isStampRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
@@ -46,9 +46,9 @@ export function isStampRecord(record: Pick<KeyVersion, "createRevision" | "versi
 }
 
 export class Stamps {
-  readonly #tables: Tables;
+  readonly #tables: StoreTables;
   /** The blocks that are still referenced, keyed by their first revision. */
-  readonly #held = new Map<Revision, Held>();
+  readonly #blockRefs = new Map<Revision, BlockRef>();
   #firstRevision: Revision = 0;
   #timeMs = 0;
   #checksum = 0;
@@ -58,7 +58,7 @@ export class Stamps {
   /** The empty key that all block records share, or 0 until it is allocated. */
   #key: KeyRef = 0;
 
-  constructor(tables: Tables) {
+  constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
@@ -78,7 +78,7 @@ export class Stamps {
   }
 
   get memoryBytes(): number {
-    return HELD_BYTES * this.#held.size;
+    return BLOCK_OVERHEAD_BYTES * this.#blockRefs.size;
   }
 
   get state(): StampState {
@@ -115,7 +115,7 @@ export class Stamps {
 
   /** Returns the record of the block that has a revision; null if there is none. */
   recordOf(revision: Revision): KeyVersion | null {
-    const id = this.#held.get(blockStartOf(revision))?.id ?? NO_VERSION;
+    const id = this.#blockRefs.get(blockStartOf(revision))?.id ?? NO_VERSION;
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
@@ -137,24 +137,24 @@ export class Stamps {
       }
       this.#newest.add(revision, this.#timeMs, author);
     }
-    this.count(revision, versions);
+    this.addReferences(revision, versions);
   }
 
   /** Adjusts the reference count of a revision's block by `versions`, and frees the block at zero. */
-  count(revision: Revision, versions: number): void {
+  addReferences(revision: Revision, versions: number): void {
     if (this.#firstRevision === 0 || revision < this.#firstRevision) return;
     const start = blockStartOf(revision);
-    const held = this.#heldAt(start);
+    const held = this.#blockRefAt(start);
     held.versions += versions;
     if (held.versions > 0) return;
     this.#free(held);
-    this.#held.delete(start);
+    this.#blockRefs.delete(start);
   }
 
   /** Frees the blocks of which no member has a copy. Users cannot delete a block, so a lost one would block backups forever. */
   freeLost(): void {
     for (const { id, search, value } of this.#tables.segments.damaged.missing.values()) {
-      const held = this.#held.get(blockStartOf(value.modRevision));
+      const held = this.#blockRefs.get(blockStartOf(value.modRevision));
       if (search === "lost" && held?.id === id) this.#free(held);
     }
   }
@@ -171,7 +171,7 @@ export class Stamps {
   /** Allocates the row for a block loaded from a segment. The caller sets its location. Returns null for a duplicate. */
   restoreRecord(revision: Revision): VersionId | null {
     const start = blockStartOf(revision);
-    const held = this.#heldAt(start);
+    const held = this.#blockRefAt(start);
     return held.id === NO_VERSION ? (held.id = this.#newRow(start)) : null;
   }
 
@@ -184,7 +184,7 @@ export class Stamps {
     for (const segment of segments.all()) {
       for (let record = 0; record < segment.records; record++) {
         const id = segment.idOf(record);
-        if (id !== NO_VERSION) this.count(versions.wide(id, MOD), 1);
+        if (id !== NO_VERSION) this.addReferences(versions.wide(id, MOD), 1);
       }
     }
     for (const bytes of blocks) this.#store(StampBlock.decode(bytes).start, bytes);
@@ -192,7 +192,7 @@ export class Stamps {
 
   /** Appends the record of an encoded block, unless no version needs it. */
   #store(start: Revision, bytes: Buffer): void {
-    const held = this.#held.get(start);
+    const held = this.#blockRefs.get(start);
     if (held?.id !== NO_VERSION) return;
     held.id = this.#newRow(start);
     this.#tables.segments.append(held.id, { bytes, start: 0, length: bytes.length }, false);
@@ -204,9 +204,9 @@ export class Stamps {
     this.#store(block.start, bytes);
   }
 
-  #heldAt(start: Revision): Held {
-    let held = this.#held.get(start);
-    if (held === undefined) this.#held.set(start, (held = { versions: 0, id: NO_VERSION }));
+  #blockRefAt(start: Revision): BlockRef {
+    let held = this.#blockRefs.get(start);
+    if (held === undefined) this.#blockRefs.set(start, (held = { versions: 0, id: NO_VERSION }));
     return held;
   }
 
@@ -215,9 +215,9 @@ export class Stamps {
     return versions.allocateKeyless((this.#key ||= keys.add("")), start + BLOCK_REVISIONS - 1, 1);
   }
 
-  #free(held: Held): void {
+  #free(held: BlockRef): void {
     if (held.id === NO_VERSION) return;
-    this.#tables.segments.kill(held.id);
+    this.#tables.segments.markDead(held.id);
     this.#tables.versions.free(held.id);
     held.id = NO_VERSION;
     this.#lastRead = null;

@@ -2,15 +2,15 @@
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import type { Pace, Steps } from "../steps.ts";
-import type { ChangeNumber, History } from "./history.ts";
+import type { ChangeNumber, ChangeHistory } from "./history.ts";
 import type { KeyIndex } from "./index/key-index.ts";
-import type { Tables } from "./stored-version.ts";
-import { FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
+import type { StoreTables } from "./stored-version.ts";
+import { PREVIOUS, KEY, MOD, NO_VERSION, KEY_VERSION, type VersionId } from "./version-table.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-export interface QueriedStore extends Tables {
+export interface QueriedStore extends StoreTables {
   readonly index: KeyIndex;
-  readonly history: History;
+  readonly history: ChangeHistory;
   readonly revision: Revision;
   visible(latest: VersionId, revision: Revision): VersionId;
 }
@@ -35,7 +35,7 @@ export function* countAt(
   if (end - first <= 4 * all) {
     for (let change = first; change < end; change++) {
       const id = history.idOf(change);
-      const version = versions.wide(id, VERSION);
+      const version = versions.wide(id, KEY_VERSION);
       const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY), range);
       if (isInRange) count += version === 0 ? 1 : -1;
       if (pace.spend(1 / 8)) yield;
@@ -56,17 +56,17 @@ export function* visitAt(
   pace: Pace,
   found: (id: VersionId) => boolean,
 ): Steps<void> {
-  let looked = 0;
+  let visitedCount = 0;
   const visit = (latest: VersionId): boolean => {
     const id = store.visible(latest, revision);
-    looked += 1;
+    visitedCount += 1;
     return id === NO_VERSION || found(id);
   };
   const key = onlyKeyOf(range);
   if (key !== null) return void visit(store.index.latest(key));
-  for (let rest: KeyRange | null = range; rest !== null; looked = 0) {
+  for (let rest: KeyRange | null = range; rest !== null; visitedCount = 0) {
     rest = store.index.visit(rest, pace.stepKeys, isBackwards, visit);
-    if (pace.spend(looked)) yield;
+    if (pace.spend(visitedCount)) yield;
   }
 }
 
@@ -92,7 +92,7 @@ export function* changesOf(
     if (isWanted) yield change;
     if ((isWanted || change % ROWS_PER_KEY === 0) && pace.spend(1)) yield null;
     if (isWanted || ++skipped < maxRows || end - change < maxRows) continue;
-    const found = yield* alongChains(store, range, change, end, maxRows, pace);
+    const found = yield* changesFromChains(store, range, change, end, maxRows, pace);
     maxRows *= 4;
     if (found === null) continue;
     for (const each of found) {
@@ -104,7 +104,7 @@ export function* changesOf(
 }
 
 /** Returns the changes of a range from `from` on and before `end`, in their order; null if that takes more than `maxRows`. */
-function* alongChains(
+function* changesFromChains(
   { history, versions, index }: QueriedStore,
   range: KeyRange,
   from: ChangeNumber,
@@ -122,7 +122,7 @@ function* alongChains(
     for (
       let id = latest;
       id !== NO_VERSION && versions.wide(id, MOD) >= first;
-      id = versions.get(id, FORMER)
+      id = versions.get(id, PREVIOUS)
     ) {
       const change = history.changeOf(id);
       if (change >= from && change < end) found.push(change);

@@ -9,15 +9,21 @@ import type { KeyRange } from "../key-range.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { Leases } from "../leases.ts";
 import type { Pace, Steps } from "../steps.ts";
-import type { ChangeNumber, History } from "./history.ts";
-import type { GiveWay } from "./pins.ts";
+import type { ChangeNumber, ChangeHistory } from "./history.ts";
+import type { PinEvictionHandler } from "./pins.ts";
 import type { Stamps } from "./stamps.ts";
 import type { StoreCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
-import type { ShownVersion, VersionView } from "./version-view.ts";
+import type { EncodableVersion, VersionView } from "./version-view.ts";
 import type { StagedParts } from "../standby/staged-parts.ts";
 
-export type { ChangeNumber, GiveWay, ShownVersion, VersionId, VersionView };
+export type {
+  ChangeNumber,
+  PinEvictionHandler as GiveWay,
+  EncodableVersion as ShownVersion,
+  VersionId,
+  VersionView,
+};
 
 export type VersionNumber = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
 
@@ -27,7 +33,10 @@ export interface StoreReader {
   readonly compactedRevision: Revision;
   readonly staged: Pick<StagedParts, "read" | "byteLength">;
   readonly leases: LeaseReader;
-  readonly history: Pick<History, "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf">;
+  readonly history: Pick<
+    ChangeHistory,
+    "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf"
+  >;
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "stepBack">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
@@ -42,7 +51,7 @@ export interface StoreReader {
    * Protects a revision and all later changes from being freed, until the returned function is called. A reader that
    * may wait for a client must pass an eviction callback.
    */
-  pin(revision: Revision, giveWay?: GiveWay | null): () => void;
+  pin(revision: Revision, onEvict?: PinEvictionHandler | null): () => void;
 
   /** Returns the version of a key without the changes of a running transaction; null if it is missing. */
   get(key: ByteString): LiveVersion | null;
@@ -88,7 +97,7 @@ export interface StoreReader {
   /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
-  checkKnown(id: VersionId): void;
+  throwIfDamaged(id: VersionId): void;
   /** Like `numberOf`, this reads one field without creating the version. */
   keyOf(id: VersionId): ByteString;
   numberOf(id: VersionId, field: VersionNumber): number;

@@ -9,13 +9,13 @@ import {
   KEY,
   LENGTH,
   MOD,
-  VERSION,
+  KEY_VERSION,
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
 
 /** The core data structures of a store. */
-export interface Tables {
+export interface StoreTables {
   readonly keys: KeyTable;
   readonly versions: VersionTable;
   readonly segments: SegmentSet;
@@ -38,15 +38,15 @@ export class StoredVersion implements KeyVersion {
   readonly valueLength: number;
   readonly valueChecksum: number;
   readonly id: VersionId;
-  readonly #tables: Tables;
+  readonly #tables: StoreTables;
 
   /** Pass `key` if it is known, to avoid decoding it again. */
-  constructor(tables: Tables, id: VersionId, key?: ByteString) {
+  constructor(tables: StoreTables, id: VersionId, key?: ByteString) {
     const { keys, versions } = tables;
     this.key = key ?? keys.text(versions.get(id, KEY));
     this.createRevision = versions.wide(id, CREATE);
     this.modRevision = versions.wide(id, MOD);
-    this.version = versions.wide(id, VERSION);
+    this.version = versions.wide(id, KEY_VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
     this.valueChecksum = versions.get(id, CHECKSUM);
@@ -65,7 +65,7 @@ export class StoredVersion implements KeyVersion {
 
 /** Copies a version's value into `target` at offset `at`. `isAlone` disables read-ahead. */
 export function readValueOf(
-  { versions, segments }: Tables,
+  { versions, segments }: StoreTables,
   { id, modRevision }: Pick<KeyVersion, "id" | "modRevision">,
   target: Buffer,
   at: number,
@@ -73,21 +73,21 @@ export function readValueOf(
 ): void {
   assert(versions.wide(id, MOD) === modRevision, "a version is read before it is freed");
   if (isAlone) segments.readValue(id, target, at);
-  else segments.readOneOfMany(id, target, at);
+  else segments.readCached(id, target, at);
 }
 
 /** Returns the value of a live version as a string. `isAlone` disables read-ahead. */
 export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
-  return readBriefly(version, isAlone).toString("latin1", 0, version.valueLength);
+  return readIntoScratch(version, isAlone).toString("latin1", 0, version.valueLength);
 }
 
 /** Returns -1, 0 or 1, as the value comes before `other`, equals it, or comes after it. */
-export function orderOfValue(version: KeyVersion, { bytes, start, length }: ByteRange): number {
-  return readBriefly(version, false).compare(bytes, start, start + length, 0, version.valueLength);
+export function compareValue(version: KeyVersion, { bytes, start, length }: ByteRange): number {
+  return readIntoScratch(version, false).compare(bytes, start, start + length, 0, version.valueLength);
 }
 
 /** Returns a buffer that begins with the value. The next call may overwrite it. */
-function readBriefly(version: KeyVersion, isAlone: boolean): Buffer {
+function readIntoScratch(version: KeyVersion, isAlone: boolean): Buffer {
   let bytes = version.valueLength <= scratch.length ? scratch : largeScratch?.deref();
   if (bytes === undefined || bytes.length < version.valueLength)
     largeScratch = new WeakRef((bytes = Buffer.allocUnsafeSlow(version.valueLength)));

@@ -1,14 +1,14 @@
 /** Looks up a value by key, revision and checksum, to repair another member's damaged copy. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
-import { DamagedValue, type ValueName } from "../damaged-values.ts";
-import { CHECKSUM, FORMER, MOD, NO_VERSION } from "./version-table.ts";
+import { DamagedValue, type ValueIdentity } from "../damaged-values.ts";
+import { CHECKSUM, PREVIOUS, MOD, NO_VERSION } from "./version-table.ts";
 import type { RevisionStore } from "./revision-store.ts";
 
 /** Returns a value for another member, also one that is compacted but not freed; null if the store lacks it. */
 export function copyOf(
   store: RevisionStore,
-  { key, modRevision, valueLength, valueChecksum }: ValueName,
+  { key, modRevision, valueLength, valueChecksum }: ValueIdentity,
 ): Buffer | DamagedValue | null {
   const keyless =
     key === "" ? (store.staged.recordWith(valueChecksum) ?? store.stamps.recordOf(modRevision)) : null;
@@ -35,7 +35,7 @@ function versionWith(
 ): KeyVersion | null {
   const { versions } = store;
   let id = store.index.latest(key);
-  for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, FORMER))
+  for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, PREVIOUS))
     if (versions.wide(id, MOD) === modRevision && versions.get(id, CHECKSUM) === checksum)
       return store.version(id);
   return null;

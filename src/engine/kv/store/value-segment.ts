@@ -72,7 +72,7 @@ function readNumber(bytes: Buffer, at: number): number {
   return (value | 0) === value ? value | 0 : value;
 }
 
-export interface FileSum {
+export interface SizeAndChecksum {
   readonly size: number;
   /** The CRC-32 of the file. */
   readonly checksum: number;
@@ -82,8 +82,8 @@ export interface FileSum {
 export interface SegmentInfo {
   readonly isBase: boolean;
   readonly records: number;
-  readonly keys: FileSum;
-  readonly values: FileSum;
+  readonly keys: SizeAndChecksum;
+  readonly values: SizeAndChecksum;
   /** A bitmap of the dead records, least significant bit first. */
   readonly dead: Buffer;
 }

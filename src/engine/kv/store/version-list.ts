@@ -5,29 +5,33 @@ import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-
 import { THRESHOLDS } from "./tuning.ts";
 
 /** Which fields of each version a response includes. */
-export type Shown = "all" | "keysAndLeases" | "keys";
+export type IncludedFields = "all" | "keysAndLeases" | "keys";
 
 /** The number of rows prefetched at a time in a long list. It must be a power of 2. */
-const PREFETCHED = 32;
+const PREFETCH_ROWS = 32;
 
 /** Long lists use a typed array, because a plain array takes twice the memory and leaves much more garbage as it grows. */
 export type VersionIds = VersionId[] | Uint32Array;
 
 /** A lazy list: its length is known, but `search` has yet to look up the versions. */
-interface Postponed {
+interface LazyVersions {
   readonly length: number;
   readonly search: () => Steps<VersionList>;
 }
 
 /** The live versions in a result, stored as ids. They are readable until the turn ends, or longer under a pin. */
 export class VersionList {
-  readonly shown: Shown;
+  readonly shown: IncludedFields;
   readonly #store: StoreReader;
-  #content: Readonly<VersionIds> | Postponed;
+  #content: Readonly<VersionIds> | LazyVersions;
   #view: VersionView | null = null;
   #prefetchedFrom = -1;
 
-  constructor(store: StoreReader, content: Readonly<VersionIds> | Postponed, shown: Shown = "all") {
+  constructor(
+    store: StoreReader,
+    content: Readonly<VersionIds> | LazyVersions,
+    shown: IncludedFields = "all",
+  ) {
     this.shown = shown;
     this.#store = store;
     this.#content = content;
@@ -57,12 +61,12 @@ export class VersionList {
   /** Returns a reusable view of the version at `position`. The next call overwrites it. */
   view(position: number): ShownVersion {
     const view = (this.#view ??= this.#store.newView());
-    const start = position & -PREFETCHED;
+    const start = position & -PREFETCH_ROWS;
     if (start !== this.#prefetchedFrom && this.length > THRESHOLDS.cachedRows) {
-      view.prefetch(this.#ids, start, Math.min(start + PREFETCHED, this.length));
+      view.prefetch(this.#ids, start, Math.min(start + PREFETCH_ROWS, this.length));
       this.#prefetchedFrom = start;
     }
-    return view.show(this.#ids[position] as VersionId);
+    return view.moveTo(this.#ids[position] as VersionId);
   }
 
   /** Returns whether all values have at most `byteLength` bytes. */
@@ -72,8 +76,8 @@ export class VersionList {
   }
 
   /** Throws DamagedValue if the response would include a value that is known to be damaged. */
-  checkKnown(): void {
-    if (this.shown === "all") for (const id of this.#ids) this.#store.checkKnown(id);
+  throwIfDamaged(): void {
+    if (this.shown === "all") for (const id of this.#ids) this.#store.throwIfDamaged(id);
   }
 
   slice(start: number, end: number): VersionList {

@@ -11,15 +11,15 @@ export const NO_VERSION: VersionId = 0;
 /** The 64-bit fields of a row: mod revision (0 in a free row), create revision, and version (0 in a deletion). */
 export const MOD = 0;
 export const CREATE = 1;
-export const VERSION = 2;
-type WideField = typeof MOD | typeof CREATE | typeof VERSION;
+export const KEY_VERSION = 2;
+type WideField = typeof MOD | typeof CREATE | typeof KEY_VERSION;
 
 const LEASE_LOW = 6;
 const LEASE_HIGH = 7;
 /** The field that holds the key's KeyRef. */
 export const KEY = 8;
 /** The field that links to the key's previous version. In a free row, it links to the next free row. */
-export const FORMER = 9;
+export const PREVIOUS = 9;
 /** The handle of the segment that has the record, and the record's number there. */
 export const SEGMENT = 10;
 export const RECORD = 11;
@@ -36,7 +36,7 @@ const PAGE_BITS = 10;
 const PAGE_MASK = (1 << PAGE_BITS) - 1;
 
 /** Prefetch reads store their result here, so that the compiler does not remove them as dead code. */
-export const sink: Int32Array = new Int32Array(1);
+export const prefetchSink: Int32Array = new Int32Array(1);
 
 export class VersionTable {
   /** 64-bit and 32-bit views of the same pages. */
@@ -54,7 +54,7 @@ export class VersionTable {
   allocate(): VersionId {
     this.#count += 1;
     const id = this.#free === NO_VERSION ? this.#end++ : this.#free;
-    if (id === this.#free) this.#free = this.get(id, FORMER);
+    if (id === this.#free) this.#free = this.get(id, PREVIOUS);
     if (id >>> PAGE_BITS === this.#wide.length) {
       const page = new ArrayBuffer(ROW_BYTES << PAGE_BITS);
       this.#wide.push(new Float64Array(page));
@@ -70,7 +70,7 @@ export class VersionTable {
     const row = (id & PAGE_MASK) << 4;
     for (let field = 0; field < ROW_BYTES / 4; field++) page[row | field] = 0;
     page[row | KEY] = this.get(former, KEY);
-    page[row | FORMER] = former;
+    page[row | PREVIOUS] = former;
     page[row | ORDINAL] = ordinal;
     this.setWide(id, MOD, revision);
     return id;
@@ -81,16 +81,16 @@ export class VersionTable {
     const id = this.allocate();
     this.setWide(id, MOD, modRevision);
     this.setWide(id, CREATE, 0);
-    this.setWide(id, VERSION, version);
+    this.setWide(id, KEY_VERSION, version);
     this.setLease(id, NO_LEASE);
     this.set(id, KEY, emptyKey);
-    this.set(id, FORMER, NO_VERSION);
+    this.set(id, PREVIOUS, NO_VERSION);
     return id;
   }
 
   free(id: VersionId): void {
     this.setWide(id, MOD, 0);
-    this.set(id, FORMER, this.#free);
+    this.set(id, PREVIOUS, this.#free);
     this.#free = id;
     this.#count -= 1;
   }
@@ -120,7 +120,7 @@ export class VersionTable {
 
   /** Returns whether there is such a version, and it is no deletion. */
   isLive(id: VersionId): boolean {
-    return id !== NO_VERSION && this.wide(id, VERSION) !== 0;
+    return id !== NO_VERSION && this.wide(id, KEY_VERSION) !== 0;
   }
 
   lease(id: VersionId): LeaseId {

@@ -1,12 +1,21 @@
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
-import { readValueOf, type Tables } from "./stored-version.ts";
-import { CHECKSUM, CREATE, KEY, LENGTH, MOD, VERSION, sink, type VersionId } from "./version-table.ts";
+import { readValueOf, type StoreTables } from "./stored-version.ts";
+import {
+  CHECKSUM,
+  CREATE,
+  KEY,
+  LENGTH,
+  MOD,
+  KEY_VERSION,
+  prefetchSink,
+  type VersionId,
+} from "./version-table.ts";
 
 const NO_BYTES = Buffer.alloc(0);
 
 /** What a response needs of a version. */
-export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
+export interface EncodableVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
   readonly key: ByteString | ByteRange;
 }
 
@@ -14,7 +23,7 @@ export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueC
  * A reusable view of one version at a time. Allocating an object and a string for each would take a third of a long
  * response's time.
  */
-export class VersionView implements ShownVersion {
+export class VersionView implements EncodableVersion {
   readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };
   createRevision: Revision = 0;
   modRevision: Revision = 0;
@@ -22,13 +31,13 @@ export class VersionView implements ShownVersion {
   lease: LeaseId = NO_LEASE;
   valueLength = 0;
   id: VersionId = 0;
-  readonly #tables: Tables;
+  readonly #tables: StoreTables;
 
-  constructor(tables: Tables) {
+  constructor(tables: StoreTables) {
     this.#tables = tables;
   }
 
-  show(id: VersionId): this {
+  moveTo(id: VersionId): this {
     const { keys, versions } = this.#tables;
     const key = versions.get(id, KEY);
     this.key.bytes = keys.bufferOf(key);
@@ -36,7 +45,7 @@ export class VersionView implements ShownVersion {
     this.key.length = keys.lengthOf(key);
     this.createRevision = versions.wide(id, CREATE);
     this.modRevision = versions.wide(id, MOD);
-    this.version = versions.wide(id, VERSION);
+    this.version = versions.wide(id, KEY_VERSION);
     this.lease = versions.lease(id);
     this.valueLength = versions.get(id, LENGTH);
     this.id = id;
@@ -49,7 +58,7 @@ export class VersionView implements ShownVersion {
     let fetched = 0;
     for (let at = start; at < end; at++) fetched ^= versions.touch(ids[at] as VersionId);
     for (let at = start; at < end; at++) fetched ^= keys.touch(versions.get(ids[at] as VersionId, KEY));
-    sink[0] = fetched;
+    prefetchSink[0] = fetched;
   }
 
   valueChecksum(): number {

@@ -18,9 +18,9 @@ export interface Victim {
   /** The number of the next record to move. */
   record: number;
   /** The handle of the segment that receives the victim's changes, or -1 until one is moved. */
-  heir: number;
+  replacement: number;
   /** How many damaged values were replaced by intact copies. */
-  mended: number;
+  repairedValues: number;
 }
 
 /** Returns the segment that is collected next, with its handle; undefined if none is worth it. A damaged one comes first. */

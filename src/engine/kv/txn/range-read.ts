@@ -7,7 +7,7 @@ import type { Revision } from "../key-version.ts";
 import { positionOfLowest, positionsByNumber } from "../sorting.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
-import { VersionList, type Shown, type VersionIds } from "../store/version-list.ts";
+import { VersionList, type IncludedFields, type VersionIds } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult } from "./transaction.ts";
 import { sortByValue } from "./value-order.ts";
 
@@ -24,7 +24,7 @@ export function revisionRefusal(
  * Reads a single-key range, and returns null for any other range. `present` is the revision for the response header,
  * and is the one read unless the operation specifies another.
  */
-export function readKey(
+export function readSingleKey(
   store: StoreReader,
   operation: RangeOperation,
   present: Revision,
@@ -44,12 +44,12 @@ export function* readRange(
   present: Revision,
   pace: Pace,
 ): Steps<RangeResult> {
-  const single = readKey(store, operation, present);
+  const single = readSingleKey(store, operation, present);
   if (single !== null) return single;
   const { range, limit, countOnly, order, sortBy } = operation;
   const revision = operation.revision > 0 ? operation.revision : present;
   // Fetch one key beyond the limit, to compute the `more` flag.
-  const enough = limit > 0 && isCutInKeyOrder(operation) ? limit + 1 : Infinity;
+  const enough = limit > 0 && isLimitedBeforeSort(operation) ? limit + 1 : Infinity;
   let ids = countOnly ? [] : yield* findIds(store, operation, revision, enough, pace);
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
   const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
@@ -132,13 +132,13 @@ export function* postponedRange(
 }
 
 /** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
-function isCutInKeyOrder(operation: RangeOperation): boolean {
+function isLimitedBeforeSort(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
 }
 
 function listOf(store: StoreReader, ids: VersionIds, operation: RangeOperation): VersionList {
   // With `keys_only`, etcd also omits leases, unless it sorts by value.
-  const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
+  const withoutValues: IncludedFields = operation.sortBy === "value" ? "keysAndLeases" : "keys";
   return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");
 }
 

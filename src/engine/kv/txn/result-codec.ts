@@ -5,7 +5,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion } from "../key-version.ts";
 import type { ShownVersion } from "../store/store-reader.ts";
-import type { Shown, VersionList } from "../store/version-list.ts";
+import type { IncludedFields, VersionList } from "../store/version-list.ts";
 import {
   DELETE_RANGE_RESPONSE,
   HEADER,
@@ -19,7 +19,7 @@ import { OPERATION } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
 /** A transaction with more operations than this uses read-ahead even for single keys. */
-const MAX_ALONE = 16;
+const MAX_OPS_WITHOUT_READ_AHEAD = 16;
 
 const writer = new MessageWriter();
 
@@ -47,7 +47,7 @@ export function writeResult(out: MessageWriter, result: OperationResult, isAlone
         writeResponseOp(
           out,
           result.results[at] as OperationResult,
-          isAlone && result.results.length <= MAX_ALONE,
+          isAlone && result.results.length <= MAX_OPS_WITHOUT_READ_AHEAD,
         );
       return out.field(TXN_RESPONSE.succeeded, Number(result.succeeded));
     default:
@@ -123,7 +123,7 @@ export function writeVersion(
   out: MessageWriter,
   field: number,
   version: ShownVersion,
-  shown: Shown = "all",
+  shown: IncludedFields = "all",
   isAlone = false,
 ): void {
   const before = out.byteLength;
@@ -135,7 +135,7 @@ export function writeVersion(
 export function writeKeyValue(
   out: MessageWriter,
   version: ShownVersion,
-  shown: Shown,
+  shown: IncludedFields,
   isAlone: boolean,
 ): void {
   if (shown !== "keys" && version.lease !== NO_LEASE) out.field(KEY_VALUE.lease, version.lease);
@@ -154,12 +154,12 @@ export function writeKeyValue(
 }
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */
-export function versionBytes(version: ShownVersion, shown: Shown = "all"): number {
+export function versionBytes(version: ShownVersion, shown: IncludedFields = "all"): number {
   return fieldBytes(keyValueBytes(version, shown));
 }
 
 /** Returns the size of a KeyValue. */
-export function keyValueBytes(version: ShownVersion, shown: Shown = "all"): number {
+export function keyValueBytes(version: ShownVersion, shown: IncludedFields = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =
     (key.length === 0 ? 0 : fieldBytes(key.length)) +

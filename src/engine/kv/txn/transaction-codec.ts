@@ -16,13 +16,13 @@ import { NO_LEASE } from "../key-version.ts";
 import { MAX_NESTING } from "../log-rules.ts";
 import { COMPARE, DELETE_RANGE_REQUEST, PUT_REQUEST, RANGE_REQUEST, TXN_REQUEST } from "./etcd-fields.ts";
 import type {
-  Comparison,
+  TxnComparison,
   DeleteOperation,
-  Operation,
+  KvOperation,
   PutOperation,
   RangeOperation,
   SortOrder,
-  Transaction,
+  TxnOperation,
   VersionField,
 } from "./transaction.ts";
 
@@ -32,7 +32,7 @@ export const OPERATION = { range: 1, put: 2, delete: 3, transaction: 4 } as cons
 const SORT_ORDERS: readonly SortOrder[] = ["none", "ascending", "descending"];
 const SORT_TARGETS: readonly VersionField[] = ["key", "version", "createRevision", "modRevision", "value"];
 const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
-const COMPARED = ["version", "createRevision", "modRevision", "value", "lease"] as const;
+const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 /** The first operand field of a Compare. The others follow in the order of the compare targets. */
 const OPERAND = COMPARE.version;
@@ -45,7 +45,7 @@ const MAX_STRING_BYTES = 64;
 
 const writer = new MessageWriter();
 
-export function rangeOf(key: ByteString, rangeEnd: ByteString): KeyRange {
+export function keyRangeFromEtcd(key: ByteString, rangeEnd: ByteString): KeyRange {
   if (rangeEnd === "") return singleKey(key);
   return { start: key, end: rangeEnd === TO_THE_END ? null : rangeEnd };
 }
@@ -55,8 +55,8 @@ export function decodeOperation(
   cursor: MessageCursor,
   maxOperations = MAX_OPERATIONS,
   nesting = 0,
-): Operation {
-  let operation: Operation | null = null;
+): KvOperation {
+  let operation: KvOperation | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(OPERATION.range)) operation = decodeRange(cursor.message());
     else if (tag === bytesTag(OPERATION.put)) operation = decodePut(cursor.message());
@@ -102,11 +102,11 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
   }
   return {
     kind: "range",
-    range: rangeOf(required(key), rangeEnd),
+    range: keyRangeFromEtcd(requireKey(key), rangeEnd),
     revision,
     limit,
-    order: named(SORT_ORDERS, order),
-    sortBy: named(SORT_TARGETS, sortBy),
+    order: sortOptionOf(SORT_ORDERS, order),
+    sortBy: sortOptionOf(SORT_TARGETS, sortBy),
     serializable,
     countOnly,
     keysOnly,
@@ -134,7 +134,7 @@ export function decodePut(cursor: MessageCursor): PutOperation {
     else if (tag === integerTag(PUT_REQUEST.ignore_lease)) keepsLease = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
-  required(key);
+  requireKey(key);
   if (keepsValue && value !== "") throw invalid("value is provided");
   if (keepsLease && lease !== NO_LEASE) throw invalid("lease is provided");
   return {
@@ -164,7 +164,7 @@ export function decodeDelete(cursor: MessageCursor): DeleteOperation {
     else if (tag === integerTag(DELETE_RANGE_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
     else cursor.skip(tag & 7);
   }
-  return { kind: "delete", range: rangeOf(required(key), rangeEnd), wantsFormer };
+  return { kind: "delete", range: keyRangeFromEtcd(requireKey(key), rangeEnd), wantsFormer };
 }
 
 /** Decodes a TxnRequest. A nested transaction gets what its parent leaves of the operation limit, which also bounds the depth. */
@@ -172,7 +172,7 @@ export function decodeTransaction(
   cursor: MessageCursor,
   maxOperations = MAX_OPERATIONS,
   nesting = 0,
-): Transaction {
+): TxnOperation {
   const compare: MessageCursor[] = [];
   const success: MessageCursor[] = [];
   const failure: MessageCursor[] = [];
@@ -192,17 +192,17 @@ export function decodeTransaction(
   };
 }
 
-function required(key: ByteString): ByteString {
+function requireKey(key: ByteString): ByteString {
   if (key === "") throw invalid("key is not provided");
   return key;
 }
 
-function decodeComparison(cursor: MessageCursor): Comparison {
+function decodeComparison(cursor: MessageCursor): TxnComparison {
   let relation = 0;
   let target = 0;
   let key = "";
   let rangeEnd = "";
-  const operands: Comparison["operand"][] = [0, 0, 0, "", NO_LEASE];
+  const operands: TxnComparison["operand"][] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(COMPARE.result)) relation = cursor.integer();
     else if (tag === integerTag(COMPARE.target)) target = cursor.integer();
@@ -215,35 +215,35 @@ function decodeComparison(cursor: MessageCursor): Comparison {
     else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.byteString();
     else cursor.skip(tag & 7);
   }
-  const range = rangeOf(required(key), rangeEnd);
-  const field = COMPARED[target];
+  const range = keyRangeFromEtcd(requireKey(key), rangeEnd);
+  const field = COMPARE_TARGETS[target];
   const comparedWith = RELATIONS[relation];
   // Reject an unknown comparison, unlike etcd, which treats it as true.
   if (field === undefined || comparedWith === undefined) throw invalid("unknown comparison in txn request");
   return { range, field, relation: comparedWith, operand: operands[target] ?? 0 };
 }
 
-function named<Name>(names: readonly Name[], number: number): Name {
+function sortOptionOf<Name>(names: readonly Name[], number: number): Name {
   const name = names[number];
   if (name === undefined) throw invalid("invalid sort option");
   return name;
 }
 
 /** Returns an operation as a RequestOp. */
-export function encodeOperation(operation: Operation): Buffer {
+export function encodeOperation(operation: KvOperation): Buffer {
   writer.clear();
   writeOperation(writer, operation);
   return writer.toBuffer(0);
 }
 
 /** Writes an operation as a RequestOp. */
-export function writeOperation(out: MessageWriter, operation: Operation): void {
+export function writeOperation(out: MessageWriter, operation: KvOperation): void {
   const before = out.byteLength;
   writeRequest(out, operation);
   out.beginField(OPERATION[operation.kind], before);
 }
 
-function writeRequest(out: MessageWriter, operation: Operation): void {
+function writeRequest(out: MessageWriter, operation: KvOperation): void {
   switch (operation.kind) {
     case "put": {
       const { key, value, lease, wantsFormer } = operation;
@@ -297,8 +297,8 @@ function writeRange(out: MessageWriter, operation: RangeOperation): void {
   writeKeyRange(out, operation.range, RANGE_REQUEST);
 }
 
-function writeComparison(out: MessageWriter, { range, field, relation, operand }: Comparison): void {
-  const target = COMPARED.indexOf(field);
+function writeComparison(out: MessageWriter, { range, field, relation, operand }: TxnComparison): void {
+  const target = COMPARE_TARGETS.indexOf(field);
   writeKeyRange(out, range, COMPARE);
   if (typeof operand === "object") out.rangeField(OPERAND + target, operand);
   else out.field(OPERAND + target, operand);

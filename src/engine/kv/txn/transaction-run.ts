@@ -10,29 +10,35 @@ import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byt
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
-import { isWorthPostponing, postponedRange, readKey, readRange, revisionRefusal } from "./range-read.ts";
+import {
+  isWorthPostponing,
+  postponedRange,
+  readSingleKey,
+  readRange,
+  revisionRefusal,
+} from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
-import { DamagedValue, isCopy } from "../damaged-values.ts";
+import { DamagedValue, isIntactCopy } from "../damaged-values.ts";
 import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
-import { orderOfValue } from "../store/stored-version.ts";
+import { compareValue } from "../store/stored-version.ts";
 import { VersionList } from "../store/version-list.ts";
 import type {
-  Comparison,
+  TxnComparison,
   DeleteOperation,
-  Operation,
+  KvOperation,
   OperationResult,
   PutOperation,
   PutResult,
   RangeOperation,
   RangeResult,
-  Transaction,
+  TxnOperation,
   TransactionRefusal,
-  TransactionResult,
+  TxnOperationResult,
 } from "./transaction.ts";
 import type { StoreWriter } from "../store/writing/store-writer.ts";
 
-export interface Run {
+export interface TxnContext {
   readonly store: StoreReader;
   /** Absent for a transaction that only reads. */
   readonly writer?: StoreWriter;
@@ -44,23 +50,23 @@ export interface Run {
 }
 
 export type TransactionOutcome =
-  | { readonly kind: "done"; readonly result: TransactionResult }
+  | { readonly kind: "done"; readonly result: TxnOperationResult }
   | { readonly kind: "refused"; readonly why: TransactionRefusal };
 
 /** A transaction whose comparisons are evaluated, reduced to the chosen branch. */
-interface Decided {
+interface ChosenBranch {
   readonly kind: "decided";
   readonly succeeded: boolean;
   readonly operations: readonly DecidedOperation[];
 }
 
-type Single = Exclude<Operation, Transaction>;
-type DecidedOperation = Single | Decided;
+type SingleOperation = Exclude<KvOperation, TxnOperation>;
+type DecidedOperation = SingleOperation | ChosenBranch;
 
 /** Runs a transaction. Its changes go into the next revision, and the caller must `commit` them. */
-export function* runTransaction(run: Run, transaction: Transaction): Steps<TransactionOutcome> {
+export function* runTransaction(run: TxnContext, transaction: TxnOperation): Steps<TransactionOutcome> {
   const { store, maxResultKeys } = run;
-  const decided = yield* decide(run, transaction);
+  const decided = yield* chooseBranch(run, transaction);
   const readable = {
     revision: Math.min(run.revision, store.revision),
     compactedRevision: store.compactedRevision,
@@ -86,19 +92,22 @@ export function* runTransaction(run: Run, transaction: Transaction): Steps<Trans
 }
 
 /** Returns the operations that the comparisons choose. Changes nothing. */
-export function* chosenOperations(run: Run, transaction: Transaction): Steps<readonly Single[]> {
-  return flattened(yield* decide(run, transaction), []);
+export function* chosenOperations(
+  run: TxnContext,
+  transaction: TxnOperation,
+): Steps<readonly SingleOperation[]> {
+  return flattened(yield* chooseBranch(run, transaction), []);
 }
 
 /** Returns the oldest revision that a transaction names; Infinity if there is none. */
-export function oldestRevisionOf(operation: Operation): Revision {
+export function oldestRevisionOf(operation: KvOperation): Revision {
   if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
   if (operation.kind !== "transaction") return Infinity;
-  const older = (oldest: Revision, each: Operation): Revision => Math.min(oldest, oldestRevisionOf(each));
+  const older = (oldest: Revision, each: KvOperation): Revision => Math.min(oldest, oldestRevisionOf(each));
   return operation.failure.reduce(older, operation.success.reduce(older, Infinity));
 }
 
-function* decide(run: Run, { compare, success, failure }: Transaction): Steps<Decided> {
+function* chooseBranch(run: TxnContext, { compare, success, failure }: TxnOperation): Steps<ChosenBranch> {
   let succeeded = true;
   for (const comparison of compare) {
     const key = onlyKeyOf(comparison.range);
@@ -115,12 +124,12 @@ function* decide(run: Run, { compare, success, failure }: Transaction): Steps<De
   }
   const operations: DecidedOperation[] = [];
   for (const operation of succeeded ? success : failure) {
-    operations.push(operation.kind === "transaction" ? yield* decide(run, operation) : operation);
+    operations.push(operation.kind === "transaction" ? yield* chooseBranch(run, operation) : operation);
   }
   return { kind: "decided", succeeded, operations };
 }
 
-function* isTrueOfRange(run: Run, comparison: Comparison): Steps<boolean> {
+function* isTrueOfRange(run: TxnContext, comparison: TxnComparison): Steps<boolean> {
   const { store, revision, pace } = run;
   let isEmpty = true;
   for (const version of store.versionsAt(comparison.range, revision)) {
@@ -138,7 +147,11 @@ function* isTrueOfRange(run: Run, comparison: Comparison): Steps<boolean> {
 }
 
 /** Compares a value, waiting for its repair if needed. For a lost value, a write decides equality by length and checksum. */
-function* matchesValue(run: Run, version: LiveVersion | null, comparison: Comparison): Steps<boolean> {
+function* matchesValue(
+  run: TxnContext,
+  version: LiveVersion | null,
+  comparison: TxnComparison,
+): Steps<boolean> {
   const { relation, operand } = comparison;
   for (;;) {
     try {
@@ -147,27 +160,30 @@ function* matchesValue(run: Run, version: LiveVersion | null, comparison: Compar
       const isLost = error instanceof DamagedValue && error.hasNoCopy;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
         return (
-          isCopy(error.value, Buffer.from(byteStringOf(operand as ByteString | ByteRange), "latin1")) ===
+          isIntactCopy(
+            error.value,
+            Buffer.from(byteStringOf(operand as ByteString | ByteRange), "latin1"),
+          ) ===
           (relation === "equal")
         );
-      yield awaitedBy(run, error);
+      yield blockingValueOrThrow(run, error);
     }
   }
 }
 
 /** Returns the damaged value to wait for, or rethrows. A log entry waits even for a lost value, or members could diverge. */
-function awaitedBy({ writer }: Run, error: unknown): DamagedValue {
-  if (error instanceof DamagedValue && (error.mayArrive || (writer !== undefined && error.hasNoCopy)))
+function blockingValueOrThrow({ writer }: TxnContext, error: unknown): DamagedValue {
+  if (error instanceof DamagedValue && (error.mayBeRepaired || (writer !== undefined && error.hasNoCopy)))
     return error;
   throw error;
 }
 
 /** Returns the cost of a comparison for the step budget, in keys. */
-function costOf(version: LiveVersion | null, { field }: Comparison): number {
+function costOf(version: LiveVersion | null, { field }: TxnComparison): number {
   return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
 }
 
-function matches(version: LiveVersion | null, { field, relation, operand }: Comparison): boolean {
+function matches(version: LiveVersion | null, { field, relation, operand }: TxnComparison): boolean {
   if (version === null && field === "value") return false;
   if (version === null || field !== "value")
     return holds(
@@ -180,12 +196,12 @@ function matches(version: LiveVersion | null, { field, relation, operand }: Comp
   if (!asksOrder && version.valueLength !== other.length) return relation === "notEqual";
   return typeof other === "string"
     ? holds(version.value, relation, other)
-    : holds(orderOfValue(version, other), relation, 0);
+    : holds(compareValue(version, other), relation, 0);
 }
 
 function holds<T extends number | bigint | ByteString>(
   value: T,
-  relation: Comparison["relation"],
+  relation: TxnComparison["relation"],
   operand: T,
 ): boolean {
   switch (relation) {
@@ -202,7 +218,7 @@ function holds<T extends number | bigint | ByteString>(
   }
 }
 
-function flattened({ operations }: Decided, found: Single[]): Single[] {
+function flattened({ operations }: ChosenBranch, found: SingleOperation[]): SingleOperation[] {
   for (const operation of operations) {
     if (operation.kind === "decided") flattened(operation, found);
     else found.push(operation);
@@ -217,13 +233,16 @@ function refusalOf(store: StoreReader, operation: PutOperation | DeleteOperation
   return (value === null || lease === null) && store.get(key) === null ? "keyNotFound" : null;
 }
 
-function returnsRange(operation: Single): boolean {
+function returnsRange(operation: SingleOperation): boolean {
   if (operation.kind === "put" || onlyKeyOf(operation.range) !== null) return false;
   return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
 }
 
 /** Returns how many keys the ranges of the result can have, by the store before the transaction. Single keys do not count. */
-function* resultKeys({ store, revision, pace }: Run, operations: readonly Single[]): Steps<number> {
+function* resultKeys(
+  { store, revision, pace }: TxnContext,
+  operations: readonly SingleOperation[],
+): Steps<number> {
   let sum = 0;
   for (const operation of operations) {
     if (operation.kind === "put" || !returnsRange(operation)) continue;
@@ -237,10 +256,10 @@ function* resultKeys({ store, revision, pace }: Run, operations: readonly Single
 
 /** Executes the chosen branch. `all` lists the operations of the outermost transaction, flattened. */
 function* perform(
-  run: Run,
-  { succeeded, operations }: Decided,
-  all: readonly Single[],
-): Steps<TransactionResult> {
+  run: TxnContext,
+  { succeeded, operations }: ChosenBranch,
+  all: readonly SingleOperation[],
+): Steps<TxnOperationResult> {
   const { store, writer, pace, revision } = run;
   const results: OperationResult[] = [];
   for (const operation of operations) {
@@ -261,15 +280,17 @@ function* perform(
       if (!changed.deleteIfSimple(range, deleted)) yield* changed.deleteRange(range, pace, deleted);
       results.push({
         kind: "delete",
-        revision: changed.reachedRevision,
+        revision: changed.pendingRevision,
         count,
         former: new VersionList(store, former),
       });
     } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* sortedByValue(run, operation));
     else {
-      const present = writer?.reachedRevision ?? revision;
-      results.push(readKey(store, operation, present) ?? (yield* rangeOf(run, operation, present, all)));
+      const present = writer?.pendingRevision ?? revision;
+      results.push(
+        readSingleKey(store, operation, present) ?? (yield* rangeOf(run, operation, present, all)),
+      );
     }
     if (pace.spend(4)) yield;
   }
@@ -278,10 +299,10 @@ function* perform(
 
 /** Reads a range. While applying an entry, a long range is read lazily if no later operation can change its revision. */
 function rangeOf(
-  { store, writer, pace }: Run,
+  { store, writer, pace }: TxnContext,
   operation: RangeOperation,
   present: Revision,
-  all: readonly Single[],
+  all: readonly SingleOperation[],
 ): Steps<RangeResult> {
   const isFinal = (): boolean =>
     operation.revision > 0 ||
@@ -292,22 +313,22 @@ function rangeOf(
     : readRange(store, operation, present, pace);
 }
 
-function writerOf({ writer }: Run): StoreWriter {
+function writerOf({ writer }: TxnContext): StoreWriter {
   return defined(writer, "only an entry of the log changes the store");
 }
 
-function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationResult> {
+function* sortedByValue(run: TxnContext, operation: RangeOperation): Steps<OperationResult> {
   for (;;) {
     try {
-      return yield* readRange(run.store, operation, writerOf(run).reachedRevision, run.pace);
+      return yield* readRange(run.store, operation, writerOf(run).pendingRevision, run.pace);
     } catch (error) {
       if (error instanceof DamagedValue && error.isGivenUp) {
         // Skip the sort, which affects only the response. The response fails anyway, because it includes the lost
         // value.
         const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
-        return yield* readRange(run.store, unsorted, writerOf(run).reachedRevision, run.pace);
+        return yield* readRange(run.store, unsorted, writerOf(run).pendingRevision, run.pace);
       }
-      yield awaitedBy(run, error);
+      yield blockingValueOrThrow(run, error);
     }
   }
 }
@@ -341,7 +362,7 @@ function put(
   const ids = wantsFormer && former !== null ? [former.id] : [];
   return {
     kind: "put",
-    revision: writer.reachedRevision,
+    revision: writer.pendingRevision,
     former: new VersionList(store, ids),
   };
 }

@@ -7,17 +7,17 @@ import type { KeyRange } from "../key-range.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { VersionList } from "../store/version-list.ts";
 
-export interface Transaction {
+export interface TxnOperation {
   readonly kind: "transaction";
   /** The conditions. If all hold, `success` runs, otherwise `failure`. */
-  readonly compare: readonly Comparison[];
-  readonly success: readonly Operation[];
-  readonly failure: readonly Operation[];
+  readonly compare: readonly TxnComparison[];
+  readonly success: readonly KvOperation[];
+  readonly failure: readonly KvOperation[];
 }
 
-export type Operation = PutOperation | DeleteOperation | RangeOperation | Transaction;
+export type KvOperation = PutOperation | DeleteOperation | RangeOperation | TxnOperation;
 
-export function isTransaction({ kind }: Operation): boolean {
+export function isTransaction({ kind }: KvOperation): boolean {
   return kind === "transaction";
 }
 
@@ -64,7 +64,7 @@ export type SortOrder = "none" | "ascending" | "descending";
 export type VersionField = "key" | "version" | "createRevision" | "modRevision" | "value";
 
 /** Compares a field of every key in the range. For a missing key, numeric fields are 0 and value comparisons are false. */
-export interface Comparison {
+export interface TxnComparison {
   readonly range: KeyRange;
   readonly field: "version" | "createRevision" | "modRevision" | "value" | "lease";
   readonly relation: "equal" | "greater" | "less" | "notEqual";
@@ -72,26 +72,26 @@ export interface Comparison {
 }
 
 /** The revision in an operation's response header. It advances with the transaction's first change. */
-interface Reached {
+interface ResultRevision {
   readonly revision: Revision;
 }
 
-export type OperationResult = PutResult | DeleteResult | RangeResult | TransactionResult;
+export type OperationResult = PutResult | DeleteResult | RangeResult | TxnOperationResult;
 
-export interface PutResult extends Reached {
+export interface PutResult extends ResultRevision {
   readonly kind: "put";
   /** The previous version, if there was one and it was requested. */
   readonly former: VersionList;
 }
 
-export interface DeleteResult extends Reached {
+export interface DeleteResult extends ResultRevision {
   readonly kind: "delete";
   readonly count: number;
   /** The deleted versions, if they were requested. */
   readonly former: VersionList;
 }
 
-export interface RangeResult extends Reached {
+export interface RangeResult extends ResultRevision {
   readonly kind: "range";
   readonly versions: VersionList;
   /** Whether the limit has truncated the result. */
@@ -100,7 +100,7 @@ export interface RangeResult extends Reached {
   readonly count: number;
 }
 
-export interface TransactionResult {
+export interface TxnOperationResult {
   readonly kind: "transaction";
   readonly succeeded: boolean;
   readonly results: readonly OperationResult[];

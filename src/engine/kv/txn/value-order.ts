@@ -6,7 +6,7 @@
  *
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
-import { awaitable, patiently } from "../damaged-values.ts";
+import { repairableOrThrow, retryAfterRepair } from "../damaged-values.ts";
 import { positionsByNumber, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
@@ -14,9 +14,9 @@ import { THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
 /** A summary has 8 words: the rank relative to the pivot, the next 24 bytes, and their count (25 if the value is longer). */
-const WORDS = 8;
-const NEXT_BYTES = 4 * (WORDS - 2);
-const GOES_ON = NEXT_BYTES + 1;
+const SUMMARY_WORDS = 8;
+const NEXT_BYTES = 4 * (SUMMARY_WORDS - 2);
+const LENGTH_IF_TRUNCATED = NEXT_BYTES + 1;
 
 /**
  * Puts the first `count` versions of the order at the beginning of `ids`. Equal values keep their order. `direction`: 1 or -1.
@@ -42,7 +42,7 @@ export function* sortByValue(
       ids[start + at] = group[position] as VersionId;
       if (at % 64 === 0 && pace.spend(4)) yield;
       if (at + 1 < sorted.length && order(position, sorted[at + 1] as number) === 0) continue;
-      if (at > first && summaries[WORDS * position + WORDS - 1] === GOES_ON)
+      if (at > first && summaries[SUMMARY_WORDS * position + SUMMARY_WORDS - 1] === LENGTH_IF_TRUNCATED)
         unsorted.push({ start: start + first, end: start + at + 1 });
       first = at + 1;
     }
@@ -57,7 +57,7 @@ function* positionsOf(
   count: number,
   pace: Pace,
 ): Steps<ArrayLike<number>> {
-  const length = summaries.length / WORDS;
+  const length = summaries.length / SUMMARY_WORDS;
   if (length < THRESHOLDS.radixSortValues)
     return yield* sortedInSteps(
       Array.from({ length }, (_, at) => at),
@@ -66,7 +66,9 @@ function* positionsOf(
     );
   // The rank and 3 bytes tell most values apart, and fit into a number.
   const headOf = (at: number): number =>
-    direction * ((summaries[WORDS * at] as number) * 2 ** 24 + ((summaries[WORDS * at + 1] as number) >> 8));
+    direction *
+    ((summaries[SUMMARY_WORDS * at] as number) * 2 ** 24 +
+      ((summaries[SUMMARY_WORDS * at + 1] as number) >> 8));
   const positions = yield* positionsByNumber(length, headOf, pace);
   for (let first = 0, end = 1; first < Math.min(length, count); end++) {
     if (end % 64 === 0 && pace.spend(4)) yield;
@@ -81,10 +83,10 @@ function* positionsOf(
 }
 
 function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<Int32Array> {
-  const summaries = new Int32Array(WORDS * ids.length);
+  const summaries = new Int32Array(SUMMARY_WORDS * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
   const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));
-  yield* patiently(() => store.readValue(pivotId, pivot));
+  yield* retryAfterRepair(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
   const fileOrderAt = (at: number): number => store.fileOrderOf(ids[at] as VersionId);
   const inFileOrder =
@@ -97,10 +99,10 @@ function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<In
     try {
       store.readValue(id, value);
     } catch (error) {
-      yield awaitable(error);
+      yield repairableOrThrow(error);
       continue;
     }
-    summarize(value, length, pivot, summaries, WORDS * at);
+    summarize(value, length, pivot, summaries, SUMMARY_WORDS * at);
     done += 1;
     if (pace.spend(1 + length / BYTES_PER_KEY)) yield;
   }
@@ -108,7 +110,7 @@ function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<In
 }
 
 function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
-  const shared = sharedBytes(value, pivot, Math.min(length, pivot.length));
+  const shared = commonPrefixLength(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
   // The longer its common prefix with the pivot, the closer a value ranks to it, on either side.
   summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
@@ -117,11 +119,11 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
     // With the highest bit inverted, signed words have the order of their bytes.
     if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);
   }
-  summaries[at + WORDS - 1] = Math.min(length - shared, GOES_ON);
+  summaries[at + SUMMARY_WORDS - 1] = Math.min(length - shared, LENGTH_IF_TRUNCATED);
 }
 
 /** Returns how many of their first `length` bytes two buffers share. */
-function sharedBytes(a: Buffer, b: Buffer, length: number): number {
+function commonPrefixLength(a: Buffer, b: Buffer, length: number): number {
   let shared = 0;
   while (shared < length && shared < THRESHOLDS.valueLoopBytes && a[shared] === b[shared]) shared++;
   if (shared < THRESHOLDS.valueLoopBytes) return shared;
@@ -135,9 +137,9 @@ function sharedBytes(a: Buffer, b: Buffer, length: number): number {
 }
 
 function compare(summaries: Int32Array, a: number, b: number): number {
-  for (let word = 0; word < WORDS; word++) {
-    const left = summaries[WORDS * a + word] as number;
-    const right = summaries[WORDS * b + word] as number;
+  for (let word = 0; word < SUMMARY_WORDS; word++) {
+    const left = summaries[SUMMARY_WORDS * a + word] as number;
+    const right = summaries[SUMMARY_WORDS * b + word] as number;
     if (left !== right) return left < right ? -1 : 1;
   }
   return 0;

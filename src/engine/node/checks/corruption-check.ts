@@ -20,7 +20,7 @@ const IDLE_POLL_MS = 1000;
  * After the first hash arrives, other members get this long plus four times what it took, so a laggard cannot block the
  * round.
  */
-const PATIENCE_MS = 10_000;
+const HASH_TIMEOUT_MS = 10_000;
 /** How often a round is retried at once because a member had already passed its index. */
 const MAX_REPEATS = 3;
 /** A request that only checks whether a member is running and has applied an entry. */
@@ -101,19 +101,19 @@ export class CorruptionCheck {
   #ask(round: Round): void {
     const { transport, raftOptions } = this.#node;
     for (const id of round.pending) {
-      if (id === raftOptions.id) this.#answered(round, id, this.#hasher.handle(round.request));
-      else transport.send(id, round.request, (reply) => this.#answered(round, id, reply));
+      if (id === raftOptions.id) this.#handleReply(round, id, this.#hasher.handle(round.request));
+      else transport.send(id, round.request, (reply) => this.#handleReply(round, id, reply));
     }
   }
 
-  #answered(round: Round, id: MemberId, reply: PeerReply | null): void {
+  #handleReply(round: Round, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
       if (round.pending.delete(id) && reply !== null) round.isMissed = true;
     } else if (reply.hash !== "") {
       round.pending.delete(id);
       round.hashes.set(id, reply.hash);
       const nowMs = this.#node.clock.nowMs();
-      round.deadlineMs = Math.min(round.deadlineMs, nowMs + PATIENCE_MS + 4 * (nowMs - round.sinceMs));
+      round.deadlineMs = Math.min(round.deadlineMs, nowMs + HASH_TIMEOUT_MS + 4 * (nowMs - round.sinceMs));
     }
   }
 

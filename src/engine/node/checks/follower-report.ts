@@ -19,7 +19,7 @@ const UNANSWERED_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
 /** The state of the probe calls to one term's leader. Times use FollowerReport's tick-based clock. */
-interface Calls {
+interface LeaderProbes {
   readonly term: Term;
   /** When the next call is due, or Infinity while one is in flight. */
   dueMs: number;
@@ -32,7 +32,7 @@ export class FollowerReport {
   readonly #unansweredMs: number;
   /** A clock that advances by ticks, so that a pause of this process is not blamed on the leader. */
   #nowMs = 0;
-  #calls: Calls | null = null;
+  #calls: LeaderProbes | null = null;
   #durableIndex = 0;
   #writtenMs = 0;
   #cannotCallLeader = false;

@@ -24,9 +24,9 @@ import { alarmMemberOf } from "./corruption-alarms.ts";
 import { areForked, contradicts, HistoryReader } from "./log-history.ts";
 
 /** How long a contradiction is reported after its last message. */
-const REPORTED_MS = 10_000;
+const CONFLICT_EXPIRY_MS = 10_000;
 
-type Settle = (reply: PeerReply | null) => void;
+type ReplyCallback = (reply: PeerReply | null) => void;
 
 export class HistoryGuard {
   /** Wraps the node's transport, to add the history and run id to outgoing requests. */
@@ -40,7 +40,7 @@ export class HistoryGuard {
   /** The term in which each follower has accepted this leader. */
   readonly #acceptedBy = new Map<MemberId, Term>();
   /** The log checksum of each diverged member whose alarm is committed. It is undefined while the alarm is in flight. */
-  readonly #outvoted = new Map<MemberId, number | undefined>();
+  readonly #divergedChecksums = new Map<MemberId, number | undefined>();
   readonly #contradictedMs = new Map<MemberId, number>();
 
   constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
@@ -62,13 +62,13 @@ export class HistoryGuard {
 
   /** Returns whether a member has recently sent a history that conflicts with this member's. */
   isContradictedBy(id: MemberId): boolean {
-    return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + REPORTED_MS;
+    return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + CONFLICT_EXPIRY_MS;
   }
 
   /** Returns the rejection for a request from a diverged or unverified peer, or null if the node may handle it. */
   refusalOf(request: PeerRequest): Promise<PeerReply> | null {
-    if (request.kind === "appendEntries") return this.isAccepted(request) ? null : this.#meetLeader(request);
-    if (request.kind === "requestVote") return this.#meetCandidate(request);
+    if (request.kind === "appendEntries") return this.isAccepted(request) ? null : this.#checkLeader(request);
+    if (request.kind === "requestVote") return this.#checkCandidate(request);
     if (
       request.kind === "snapshotChunk" &&
       !this.isAccepted(request) &&
@@ -87,7 +87,7 @@ export class HistoryGuard {
     );
   }
 
-  #meetLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
+  #checkLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
     const own = this.#reader.read();
     if (history !== undefined && !contradicts(own, history)) {
       // Do not record a leader of an earlier term as accepted: the Raft core will reject its request.
@@ -100,13 +100,13 @@ export class HistoryGuard {
     return Promise.resolve({ kind: "appendEntriesReply", ...refusal });
   }
 
-  #meetCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
+  #checkCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
     if (history === undefined || !areForked(this.#reader.read(), history)) return null;
     this.#report(candidateId, history);
     return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
   }
 
-  #send(to: MemberId, request: PeerRequest, settle: Settle): void {
+  #send(to: MemberId, request: PeerRequest, settle: ReplyCallback): void {
     const { transport } = this.#node;
     if (request.kind === "appendEntries") this.#sendEntries(to, request, settle);
     else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
@@ -117,12 +117,12 @@ export class HistoryGuard {
     else transport.send(to, request, settle);
   }
 
-  #sendEntries(to: MemberId, request: AppendEntries, settle: Settle): void {
+  #sendEntries(to: MemberId, request: AppendEntries, settle: ReplyCallback): void {
     const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
       this.#acceptedBy.get(to) === term
         ? undefined
-        : { ...this.#reader.read(), term, outvoted: this.#outvoted.get(to) };
+        : { ...this.#reader.read(), term, outvoted: this.#divergedChecksums.get(to) };
     // Spreading the request would cost several times as much.
     const guarded: AppendEntries = {
       kind,
@@ -141,27 +141,33 @@ export class HistoryGuard {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
         this.#acceptedBy.delete(to);
-        if (refusing !== undefined) this.#judge(to, refusing);
+        if (refusing !== undefined) this.#raiseAlarmIfDiverged(to, refusing);
         return settle(null);
       }
       if (history !== undefined) {
         this.#acceptedBy.set(to, term);
-        this.#outvoted.delete(to);
+        this.#divergedChecksums.delete(to);
         this.#contradictedMs.delete(to);
       }
       settle(reply);
     });
   }
 
-  #judge(id: MemberId, history: LogHistory): void {
+  #raiseAlarmIfDiverged(id: MemberId, history: LogHistory): void {
     if (this.#node.raft.status().role !== "leader" || !contradicts(history, this.#reader.read())) return;
     this.#report(id, history);
-    if (this.#outvoted.has(id) && (this.#outvoted.get(id) ?? history.checksum) === history.checksum) return;
-    this.#outvoted.set(id, undefined);
+    if (
+      this.#divergedChecksums.has(id) &&
+      (this.#divergedChecksums.get(id) ?? history.checksum) === history.checksum
+    )
+      return;
+    this.#divergedChecksums.set(id, undefined);
     const alarm = { member: alarmMemberOf(id), type: CORRUPT, isAutomatic: true };
     const change = { kind: "alarm", alarm, isActive: true } as const;
     void this.#execute({ kind: "clusterInfo", change, request: null, routed: null }).then((outcome) =>
-      "result" in outcome ? this.#outvoted.set(id, history.checksum) : this.#outvoted.delete(id),
+      "result" in outcome
+        ? this.#divergedChecksums.set(id, history.checksum)
+        : this.#divergedChecksums.delete(id),
     );
   }
 

@@ -20,14 +20,14 @@ import type { LeaderFault } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
-const PATIENCE_MS = 2500;
+const STALL_TIMEOUT_MS = 2500;
 /** A leader that has had no fault for this many stall timeouts counts as healthy, which ends the cooldown. */
-const CALM_PATIENCES = 2;
+const HEALTHY_AFTER_TIMEOUTS = 2;
 /** The cooldown between two step-downs, in stall timeouts: a minute, unless the election timeout is raised. */
-const REPEAT_PATIENCES = 24;
+const COOLDOWN_TIMEOUTS = 24;
 
 /** For how long a follower has lacked the entry after `matchIndex` without a sign of progress. */
-interface Wait {
+interface ReplicationWait {
   readonly matchIndex: LogIndex;
   readonly ms: number;
 }
@@ -38,21 +38,21 @@ export class LeaderFitness {
   /** What this server reports as a follower. */
   readonly report: FollowerReport;
   readonly #parts: Parts;
-  readonly #patienceMs: number;
+  readonly #stallTimeoutMs: number;
   /** The latest reply of each follower to a heartbeat. */
   readonly #replies = new Map<MemberId, AppendEntriesReply>();
-  #waits = new Map<MemberId, Wait>();
+  #waits = new Map<MemberId, ReplicationWait>();
   #term: Term = 0;
   #uncheckedMs = 0;
   /** For how long this term has had a leader without a known fault. */
-  #calmMs = 0;
+  #healthyMs = 0;
   /** The remaining cooldown before this member may give up leadership again. */
-  #pauseMs = 0;
+  #cooldownMs = 0;
 
   constructor(parts: Parts) {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#parts = parts;
-    this.#patienceMs = Math.max(PATIENCE_MS, electionTimeoutMs);
+    this.#stallTimeoutMs = Math.max(STALL_TIMEOUT_MS, electionTimeoutMs);
     this.report = new FollowerReport(parts.transport, electionTimeoutMs);
   }
 
@@ -72,20 +72,24 @@ export class LeaderFitness {
     this.report.update(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
-      this.#calmMs = 0;
+      this.#healthyMs = 0;
       this.#waits.clear();
     }
-    const why = status.role === "leader" ? this.#fault(status, elapsedMs) : null;
-    this.#calmMs = why === null && status.leaderId !== null ? this.#calmMs + elapsedMs : 0;
-    this.#pauseMs = this.#calmMs >= CALM_PATIENCES * this.#patienceMs ? 0 : this.#pauseMs - elapsedMs;
-    if (why === null || this.#pauseMs > 0) return;
-    this.#pauseMs = REPEAT_PATIENCES * this.#patienceMs;
+    const why = status.role === "leader" ? this.#detectFault(status, elapsedMs) : null;
+    this.#healthyMs = why === null && status.leaderId !== null ? this.#healthyMs + elapsedMs : 0;
+    this.#cooldownMs =
+      this.#healthyMs >= HEALTHY_AFTER_TIMEOUTS * this.#stallTimeoutMs ? 0 : this.#cooldownMs - elapsedMs;
+    if (why === null || this.#cooldownMs > 0) return;
+    this.#cooldownMs = COOLDOWN_TIMEOUTS * this.#stallTimeoutMs;
     onEvent({ kind: "givingWay", term: this.#term, why });
-    raft.giveWay(why === "followersCannotCall" ? "transfer" : "stepDown");
+    raft.resignLeadership(why === "followersCannotCall" ? "transfer" : "stepDown");
     wake();
   }
 
-  #fault({ configuration, lastLogIndex, commitIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
+  #detectFault(
+    { configuration, lastLogIndex, commitIndex }: RaftStatus,
+    elapsedMs: number,
+  ): LeaderFault | null {
     let isAnyCutOff = false;
     for (const reply of this.#replies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // A majority has the whole log, so no majority lacks entries.
@@ -93,7 +97,7 @@ export class LeaderFitness {
       if (this.#waits.size > 0) this.#waits.clear();
       return null;
     }
-    const waits = new Map<MemberId, Wait>();
+    const waits = new Map<MemberId, ReplicationWait>();
     let cutOff = 0;
     let starved = 0;
     for (const { id, matchIndex } of this.#parts.raft.successors) {
@@ -105,7 +109,7 @@ export class LeaderFitness {
       const waitedMs = before?.matchIndex === matchIndex ? before.ms + elapsedMs : 0;
       const ms = Math.min(waitedMs, this.#parts.transport.sinceProgressMs?.(id) ?? Infinity);
       waits.set(id, { matchIndex, ms });
-      if (ms >= this.#patienceMs) starved += 1;
+      if (ms >= this.#stallTimeoutMs) starved += 1;
     }
     this.#waits = waits;
     const needed = majority(Math.max(1, votersOf(configuration).length));

@@ -17,7 +17,7 @@ import type { ConnectionEnd, Transport } from "../transport.ts";
 /** The pause between attempts to connect while the leader sends heartbeats. */
 const RETRY_MS = 1000;
 
-interface Watched {
+interface WatchedLeader {
   readonly id: MemberId;
   readonly term: Term;
   /** Closes the connection; null: there is none. */
@@ -35,7 +35,7 @@ interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
 
 export class LeaderWatch {
   readonly #parts: Parts;
-  #watched: Watched | null = null;
+  #watched: WatchedLeader | null = null;
   #nowTick = 0;
 
   constructor(parts: Parts) {
@@ -62,18 +62,18 @@ export class LeaderWatch {
    * Returns whether a refused connection shows that the leader is gone. It does for a few ticks after the connection has closed, because the
    * last messages of a dead leader may arrive after the first refusal, and make the core follow it again.
    */
-  #isSuspect({ closedTick }: Watched): boolean {
+  #isSuspect({ closedTick }: WatchedLeader): boolean {
     const { raft, raftOptions } = this.#parts;
     const overdueTicks = raftOptions.heartbeatTicks + 2;
     return this.#nowTick - closedTick < overdueTicks || raft.silentTicks >= overdueTicks;
   }
 
-  #connect(watched: Watched): void {
+  #connect(watched: WatchedLeader): void {
     watched.openedTick = this.#nowTick;
-    watched.close = this.#parts.transport.hold(watched.id, (end) => this.#ended(watched, end));
+    watched.close = this.#parts.transport.hold(watched.id, (end) => this.#onConnectionEnd(watched, end));
   }
 
-  #ended(watched: Watched, end: ConnectionEnd): void {
+  #onConnectionEnd(watched: WatchedLeader, end: ConnectionEnd): void {
     this.#parts.catchUp();
     if (this.#watched !== watched) return;
     watched.close = null;
@@ -87,7 +87,7 @@ export class LeaderWatch {
     });
   }
 
-  #report(watched: Watched): void {
+  #report(watched: WatchedLeader): void {
     if (this.#watched !== watched) return;
     this.#parts.raft.leaderGone(watched.id, watched.term);
     this.#parts.wake();

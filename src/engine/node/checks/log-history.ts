@@ -1,7 +1,7 @@
 /** Summarizes a member's log, and compares two summaries to detect diverged histories (rule D5). */
 import { firstWhere } from "../../../base/bisect.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
-import { LineageRecorder, MAX_WAYPOINTS, waypointAt } from "../../kv/state/lineage.ts";
+import { LineageRecorder, MAX_LINEAGE_SAMPLES, sampleChecksumAt } from "../../kv/state/lineage.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { LogHistory, TermRun } from "../../raft/message.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -94,5 +94,5 @@ function termAt({ terms }: LogHistory, index: LogIndex): Term | null {
 
 /** Returns the lineage checksum at an index: 0 before the lineage began, and null if that sample was dropped. */
 function checksumAt({ waypoints }: LogHistory, index: LogIndex): number | null {
-  return waypointAt(waypoints, index) || (waypoints.length < MAX_WAYPOINTS ? 0 : null);
+  return sampleChecksumAt(waypoints, index) || (waypoints.length < MAX_LINEAGE_SAMPLES ? 0 : null);
 }

@@ -17,14 +17,14 @@ interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly transport: Pick<Transport, "reachPeers">;
 }
 
-export class ReturnWatch {
+export class PeerReconnectWatch {
   readonly #parts: Parts;
   #term: Term;
   #hasVoted: boolean;
   /** The number of reachable peers at the last poll. Infinity if there was a leader or a candidate. */
-  #reached = 0;
+  #reachablePeers = 0;
   /** Whether this member may preempt another candidate. Once per leaderless period, or slow disks could cause a livelock. */
-  #mayOvertake = true;
+  #mayPreemptCandidate = true;
   #waitTicks: number;
 
   constructor(parts: Parts) {
@@ -41,19 +41,20 @@ export class ReturnWatch {
     if (votedFor !== null && !this.#hasVoted) {
       // After voting, give the candidate a full election timeout, because disks may be slow.
       this.#waitTicks = raftOptions.electionTimeoutMinTicks;
-      this.#reached = Infinity;
+      this.#reachablePeers = Infinity;
     }
     this.#hasVoted = votedFor !== null;
     this.#waitTicks = Math.max(0, this.#waitTicks - 1);
     if (leaderId !== null) {
-      this.#reached = Infinity;
-      this.#mayOvertake = true;
+      this.#reachablePeers = Infinity;
+      this.#mayPreemptCandidate = true;
     }
     if (leaderId !== null || this.#waitTicks > 0) return;
-    const before = this.#reached;
-    this.#reached = transport.reachPeers?.() ?? 0;
+    const before = this.#reachablePeers;
+    this.#reachablePeers = transport.reachPeers?.() ?? 0;
     // Wait for a reachable majority: a candidate that cannot win would deny the pre-votes of those that can.
-    if (this.#reached <= before || 2 * (this.#reached + 1) <= votersOf(configuration).length) return;
+    if (this.#reachablePeers <= before || 2 * (this.#reachablePeers + 1) <= votersOf(configuration).length)
+      return;
     raft.memberReturned();
     wake();
   }
@@ -63,7 +64,7 @@ export class ReturnWatch {
     this.#term = term;
     this.#hasVoted = false;
     this.#waitTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
-    this.#reached = this.#mayOvertake ? 0 : Infinity;
-    this.#mayOvertake = false;
+    this.#reachablePeers = this.#mayPreemptCandidate ? 0 : Infinity;
+    this.#mayPreemptCandidate = false;
   }
 }

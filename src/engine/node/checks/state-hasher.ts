@@ -3,7 +3,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, HashStateReply } from "../peer-message.ts";
 
-/** How long `withoutKeys` waits for its entry. */
+/** How long `hashWithoutKeys` waits for its entry. */
 const WAIT_MS = 250;
 
 export interface IndexedHash {
@@ -50,7 +50,7 @@ export class StateHasher {
   }
 
   /** Hashes the state without its keys at `index`, or at the current index if that is past or times out. Null if cancelled. */
-  withoutKeys(index: LogIndex): Promise<IndexedHash | null> {
+  hashWithoutKeys(index: LogIndex): Promise<IndexedHash | null> {
     return new Promise((resolve) => {
       const waiter: Waiter = { index, hashing: null, resolve };
       this.#waiters.add(waiter);
@@ -82,7 +82,7 @@ export class StateHasher {
    * Returns whether, according to an alarm, the majority had another hash than this process at the same index. The
    * member that the alarm names does not matter: its replacement has the same id, and applies the same alarm.
    */
-  isProvenWrong(): boolean {
+  differsFromMajority(): boolean {
     const last = this.#last;
     const { alarms } = this.#node.machine.clusterInfo;
     return (

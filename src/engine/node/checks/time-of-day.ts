@@ -29,7 +29,7 @@ export class TimeOfDay {
   #highest = Infinity;
   /** The configuration for which the median was last computed. */
   #configuration: RaftStatus["configuration"] = [];
-  #isOverruled = false;
+  #usesMedian = false;
 
   constructor(node: Context) {
     this.#node = node;
@@ -40,14 +40,14 @@ export class TimeOfDay {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
     // Recompute the median, so that the clock of a removed member stops counting.
-    if (this.#isOverruled) this.#findMedian();
+    if (this.#usesMedian) this.#findMedian();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(Math.max(ownMs, steadyMs + this.#lowest), steadyMs + this.#highest);
     const isOverruled = Math.abs(ownMs - medianMs) > TOLERANCE_MS;
-    if (isOverruled && !this.#isOverruled)
+    if (isOverruled && !this.#usesMedian)
       onEvent({ kind: "clockDiffers", aheadMs: Math.round(ownMs - medianMs) });
-    this.#isOverruled = isOverruled;
+    this.#usesMedian = isOverruled;
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
   }
 
@@ -58,7 +58,7 @@ export class TimeOfDay {
   }
 
   /** Records a peer's wall-clock time. Peers of earlier releases send none. */
-  reported(from: MemberId, timeMs: number | undefined): void {
+  recordPeerTime(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
     const isSame = Math.abs(offset - (this.#offsets.get(from) ?? Infinity)) < JITTER_MS;

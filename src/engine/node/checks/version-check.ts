@@ -6,7 +6,7 @@
  * decode the entry or snapshot that carries it (rule V4). After that, the version cannot rise without this follower's
  * answer.
  */
-import { SUPPORTED_VERSION, tooOld } from "../../kv/cluster-version.ts";
+import { SUPPORTED_VERSION, tooOldError } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -43,8 +43,8 @@ export class VersionCheck {
   }
 
   /** Stops the node, and returns true, if this program does not support the cluster version. */
-  stopsAt(version: number): boolean {
-    const error = tooOld(version, this.#supported);
+  stopIfUnsupported(version: number): boolean {
+    const error = tooOldError(version, this.#supported);
     if (error !== null) this.#node.fail(error);
     return error !== null;
   }
@@ -73,7 +73,7 @@ export class VersionCheck {
 
   async #askLeader(leaderId: MemberId): Promise<void> {
     const reply = await this.#ask(leaderId);
-    this.#hasLeaderAnswered = reply !== null && !this.stopsAt(reply.cluster);
+    this.#hasLeaderAnswered = reply !== null && !this.stopIfUnsupported(reply.cluster);
   }
 
   async #round(before: RaftStatus, noopIndex: LogIndex): Promise<void> {

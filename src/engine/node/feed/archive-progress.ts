@@ -48,7 +48,7 @@ export interface ArchiveStatus {
 
 type TimedReport = ArchiveReport & { readonly atMs: number };
 
-interface Period {
+interface WritePeriod {
   readonly startMs: number;
   lastIndex: LogIndex;
   /** Whether the writes may predate `startMs`: they came from log replay or a snapshot, or the archive has lost them. */
@@ -61,7 +61,7 @@ interface Archive {
   /** The first log index that an agent still needs, or 0 if none has reported since this process started. */
   neededIndex: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
-  periods: Period[];
+  periods: WritePeriod[];
   report?: TimedReport;
   /** The gaps in the archive, from any agent that reports them. Agents of release 0.5 do not. */
   gaps?: string | undefined;
@@ -119,7 +119,7 @@ export class ArchiveProgress {
   }
 
   /** Updates the tracked archives to match the replicated list of names. */
-  expect(names: ClusterInfo["archives"]): void {
+  setExpected(names: ClusterInfo["archives"]): void {
     if (names === this.#expected) return;
     for (const name of this.#expected) if (!names.includes(name)) this.#forget(nameAsText(name));
     for (const name of names) if (!name.startsWith(ACCEPTED_LOSS)) this.#archive(nameAsText(name));
@@ -127,7 +127,7 @@ export class ArchiveProgress {
   }
 
   /** Records when the user writes up to `index` were applied, to compute the lag. */
-  written(index: LogIndex, mayBeOlder: boolean = false): void {
+  recordWrite(index: LogIndex, mayBeOlder: boolean = false): void {
     this.#writeIndex = index;
     if (this.#archives.size === 0) return;
     const nowMs = this.#clock.nowMs();
@@ -191,7 +191,7 @@ export class ArchiveProgress {
     return archive;
   }
 
-  #allWrites(): Period[] {
+  #allWrites(): WritePeriod[] {
     return [{ startMs: this.#startMs, lastIndex: Math.max(1, this.#writeIndex), mayBeOlder: true }];
   }
 

@@ -10,7 +10,7 @@ import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts"
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
-import { waypointsSinceLoad, type Waypoint } from "../../kv/state/lineage.ts";
+import { samplesSinceLoad, type LineageSample } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
 /** The number of LogMarks kept, which covers 2 GiB of log. */
@@ -32,7 +32,7 @@ export interface FeedBatch {
   readonly mark: LogMark | null;
 }
 
-const NOTHING: FeedBatch = { entries: [], mark: null };
+const EMPTY_FEED_BATCH: FeedBatch = { entries: [], mark: null };
 
 export class LogFeed {
   readonly archive: ArchiveProgress;
@@ -51,24 +51,24 @@ export class LogFeed {
   constructor(node: NodeContext) {
     this.#node = node;
     this.archive = new ArchiveProgress(node.clock);
-    this.archive.written(node.machine.appliedIndex);
-    this.archive.expect(node.machine.clusterInfo.archives);
+    this.archive.recordWrite(node.machine.appliedIndex);
+    this.archive.setExpected(node.machine.clusterInfo.archives);
     this.#recoveredIndex = node.raft.status().lastLogIndex;
     this.mark();
   }
 
   /** The state after the last applied entry. */
-  get present(): LogMark {
+  get currentMark(): LogMark {
     const { appliedIndex, revision, size, lineage, isApplying } = this.#node.machine;
     // A partly applied entry has already advanced the state machine's time, so use the time from before it.
     const timeMs = isApplying ? this.#appliedTimeMs : this.#node.machine.timeMs;
     return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
   }
 
-  get waypoints(): readonly Waypoint[] {
+  get waypoints(): readonly LineageSample[] {
     const { waypoints } = this.#node.machine.lineage;
     const { standby } = this.#node.machine.clusterInfo;
-    return standby === null ? waypoints : waypointsSinceLoad(waypoints, standby.loadIndex);
+    return standby === null ? waypoints : samplesSinceLoad(waypoints, standby.loadIndex);
   }
 
   /** Whether this is a standby that has not loaded its source's data yet. */
@@ -88,26 +88,26 @@ export class LogFeed {
   /** Called when a leader's snapshot has replaced the state. */
   installed(): void {
     const { appliedIndex } = this.#node.machine;
-    this.archive.written(appliedIndex, true);
-    this.archive.expect(this.#node.machine.clusterInfo.archives);
+    this.archive.recordWrite(appliedIndex, true);
+    this.archive.setExpected(this.#node.machine.clusterInfo.archives);
     this.mark();
   }
 
   /** Updates the archive lag and wakes waiting readers, after a turn that applied entries. */
   update(): void {
     if (this.#writeIndex !== 0)
-      this.archive.written(this.#writeIndex, this.#writeIndex <= this.#recoveredIndex);
-    this.archive.expect(this.#node.machine.clusterInfo.archives);
+      this.archive.recordWrite(this.#writeIndex, this.#writeIndex <= this.#recoveredIndex);
+    this.archive.setExpected(this.#node.machine.clusterInfo.archives);
     this.#writeIndex = 0;
     if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
   }
 
   /** Remembers the present state for `markAt`. Called for each snapshot, too. */
   mark(): void {
-    this.#appliedTimeMs = this.present.timeMs;
+    this.#appliedTimeMs = this.currentMark.timeMs;
     this.#unmarkedBytes = 0;
     if (this.#marks.at(-1)?.index === this.#node.machine.appliedIndex) return;
-    if (this.#marks.push(this.present) > MAX_MARKS) this.#marks.shift();
+    if (this.#marks.push(this.currentMark) > MAX_MARKS) this.#marks.shift();
   }
 
   markAt(index: LogIndex): LogMark | null {
@@ -147,7 +147,7 @@ export class LogFeed {
     if (from >= windowStart) return batchOf(recent, mark);
     // Beyond the durable index, the files may still hold entries that a newer leader has overwritten.
     const through = Math.min(mark.index, windowStart - 1, durableIndex);
-    if (from > through) return NOTHING;
+    if (from > through) return EMPTY_FEED_BATCH;
     const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes });
     if (old === null) return null;
     return batchOf(
@@ -197,7 +197,7 @@ export class LogFeed {
   /** Returns the first mark at `index` or after it, or else the present one. */
   #markFrom(index: LogIndex): LogMark {
     const marks = this.#marks;
-    return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.present;
+    return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.currentMark;
   }
 }
 

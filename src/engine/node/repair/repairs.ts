@@ -16,7 +16,7 @@ export interface Repair {
 }
 
 /** This many repairs within a day, or rebuilds in total, indicate a failing disk. */
-const REPEATED = 3;
+const FAILING_DISK_REPAIRS = 3;
 const DAY_MS = 24 * 60 * 60 * 1000;
 
 export class Repairs {
@@ -38,8 +38,8 @@ export class Repairs {
 
   /** Whether repairs are so frequent that the disk should be replaced. */
   get areRepeated(): boolean {
-    if (this.countOf("rebuild") >= REPEATED) return true;
-    return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= REPEATED;
+    if (this.countOf("rebuild") >= FAILING_DISK_REPAIRS) return true;
+    return this.#timesMs.filter((atMs) => this.#clock.nowMs() - atMs < DAY_MS).length >= FAILING_DISK_REPAIRS;
   }
 
   /** Whether there was a repair within a day. */
@@ -52,14 +52,14 @@ export class Repairs {
   }
 
   /** Restores the rebuild count that is saved in the member's files. */
-  recallRebuilds(count: number): void {
+  restoreRebuildCount(count: number): void {
     this.#counts.set("rebuild", count);
   }
 
   /** Counts and logs a repair. A node reports its repairs through the "repaired" event. */
   record({ what, why, count = 1 }: Repair): void {
     this.#counts.set(what, this.countOf(what) + count);
-    this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-REPEATED);
+    this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-FAILING_DISK_REPAIRS);
     const fields = { what, count, why };
     if (this.areRepeated)
       this.#log.error("damage was repaired again: replace the disk of this member", fields, "repaired");

@@ -32,7 +32,7 @@ export class ScrubScheduler {
   readonly #scrubber: FileScrubber | undefined;
   readonly #passes: Pass[];
   /** Wakes the node while a damaged file waits for a checkpoint, because a member without peers may have no other turns. */
-  #reminder: Timer | null = null;
+  #wakeTimer: Timer | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext) {
@@ -44,19 +44,19 @@ export class ScrubScheduler {
     this.#passes.push({ step: () => scrubber.step(), pauseMs: FILE_PAUSE_MS });
     scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
-      this.#remind();
+      this.#scheduleWake();
     };
   }
 
   start(): void {
-    for (const pass of this.#passes) this.#plan(pass, MIN_REST_MS, 0);
+    for (const pass of this.#passes) this.#schedule(pass, MIN_REST_MS, 0);
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     for (const { timer } of this.#passes) timer?.cancel();
-    this.#reminder?.cancel();
+    this.#wakeTimer?.cancel();
     await Promise.all(this.#passes.map(({ running }) => running));
   }
 
@@ -65,28 +65,28 @@ export class ScrubScheduler {
     if (this.#scrubber?.hasDamage !== true) return;
     for (const { what, path } of this.#scrubber.takeReplaced())
       this.#node.onEvent({ kind: "repaired", what, why: `${path} was damaged, and is replaced` });
-    if (this.#scrubber.hasDamage) this.#remind();
+    if (this.#scrubber.hasDamage) this.#scheduleWake();
   }
 
-  #remind(): void {
+  #scheduleWake(): void {
     if (this.#isStopped) return;
-    this.#reminder ??= this.#node.clock.setTimer(PAUSE_MS, () => {
-      this.#reminder = null;
+    this.#wakeTimer ??= this.#node.clock.setTimer(PAUSE_MS, () => {
+      this.#wakeTimer = null;
       this.#node.wake();
     });
   }
 
-  #plan(pass: Pass, delayMs: number, pieces: number): void {
+  #schedule(pass: Pass, delayMs: number, chunks: number): void {
     if (this.#isStopped) return;
     const { clock, fail } = this.#node;
     pass.timer = clock.setTimer(delayMs, () => {
-      const restMs = Math.max(MIN_REST_MS, REST_FACTOR * pieces * pass.pauseMs);
+      const restMs = Math.max(MIN_REST_MS, REST_FACTOR * chunks * pass.pauseMs);
       pass.running = pass.step().then(
         (isOver) => {
-          if (this.#scrubber?.hasDamage === true) this.#remind();
-          return isOver ? this.#plan(pass, restMs, 0) : this.#plan(pass, pass.pauseMs, pieces + 1);
+          if (this.#scrubber?.hasDamage === true) this.#scheduleWake();
+          return isOver ? this.#schedule(pass, restMs, 0) : this.#schedule(pass, pass.pauseMs, chunks + 1);
         },
-        (error: unknown) => (isDiskFull(error) ? this.#plan(pass, RETRY_MS, pieces) : fail(error)),
+        (error: unknown) => (isDiskFull(error) ? this.#schedule(pass, RETRY_MS, chunks) : fail(error)),
       );
     });
   }

@@ -4,7 +4,13 @@
  * then writes the copies to disk (kv/store/segment-set.ts).
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { DamagedValue, type Search, type ValueName, isCopy, type Copy } from "../../kv/damaged-values.ts";
+import {
+  DamagedValue,
+  type CopySearchState,
+  type ValueIdentity,
+  isIntactCopy,
+  type CopyLookup,
+} from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
@@ -38,8 +44,8 @@ interface Attempts {
 
 /** Returns the fields of the reply to a request for values. */
 export function copiesOf(
-  names: readonly ValueName[],
-  copyOf: (name: ValueName) => Copy,
+  names: readonly ValueIdentity[],
+  copyOf: (name: ValueIdentity) => CopyLookup,
 ): Pick<FetchValuesReply, "values" | "mayHaveMore"> {
   let bytes = 0;
   const copies = names.slice(0, BATCH_VALUES).map((name) => {
@@ -67,11 +73,11 @@ export class ValueRepair {
 
   constructor(node: NodeContext) {
     this.#node = node;
-    this.followStore();
+    this.attachToStore();
   }
 
   /** Attaches the repair callbacks to the current store, if it has been replaced. */
-  followStore(): void {
+  attachToStore(): void {
     const { machine, wake, onEvent } = this.#node;
     if (this.#segments === machine.store.segments) return;
     this.#segments?.damaged.abandon();
@@ -119,7 +125,7 @@ export class ValueRepair {
     const { store, appliedIndex } = this.#node.machine;
     const copies = copiesOf(names, (name) => {
       const stored = copyOf(store, name);
-      if (stored instanceof DamagedValue) return this.#ownCopy(stored);
+      if (stored instanceof DamagedValue) return this.#findLocalCopy(stored);
       return stored ?? this.#node.storage.spareCopy(name);
     });
     const { revision, compactedRevision } = store;
@@ -127,9 +133,9 @@ export class ValueRepair {
   }
 
   /** Reads a value again, because the disk may have failed only for a while. Then looks in the member's other files. */
-  #ownCopy({ id, value }: DamagedValue): Copy {
-    const remains = this.#node.machine.store.segments.recoverableStateOf(id);
-    if (remains !== null && isCopy(value, remains)) return remains;
+  #findLocalCopy({ id, value }: DamagedValue): CopyLookup {
+    const remains = this.#node.machine.store.segments.readUnverified(id);
+    if (remains !== null && isIntactCopy(value, remains)) return remains;
     const spare = this.#node.storage.spareCopy(value);
     return spare === "none" && remains === null ? "unknown" : spare;
   }
@@ -158,17 +164,17 @@ export class ValueRepair {
     const pending = new Set(others.filter((id) => !this.#asked.has(id)));
     const replies = new Map<MemberId, FetchValuesReply>();
     const endIfDone = (): void => {
-      const missing = batch.filter(({ isGone }) => !isGone);
+      const missing = batch.filter(({ isResolved }) => !isResolved);
       if (this.#round !== batch || (pending.size > 0 && missing.length > 0)) return;
       this.#round = null;
       if (segments !== machine.store.segments) return;
       const isComplete = configuration.length > 0 && replies.size === others.length;
       for (const damaged of missing) {
-        const own = this.#ownCopy(damaged);
+        const own = this.#findLocalCopy(damaged);
         const mayExist =
           own === "unknown" || replies.values().some(({ mayHaveMore }) => mayHaveMore === true);
-        if (typeof own === "string") this.#notFound(damaged, replies, isComplete, mayExist);
-        else segments.mend(damaged, own);
+        if (typeof own === "string") this.#handleNoCopy(damaged, replies, isComplete, mayExist);
+        else segments.repairValue(damaged, own);
       }
     };
     this.#round = batch;
@@ -182,7 +188,8 @@ export class ValueRepair {
           replies.set(to, reply);
           if (this.#progress.get(to)?.index !== reply.appliedIndex)
             this.#progress.set(to, { index: reply.appliedIndex, sinceMs: this.#node.clock.nowMs() });
-          for (const [at, damaged] of batch.entries()) segments.mend(damaged, reply.values[at] as Uint8Array);
+          for (const [at, damaged] of batch.entries())
+            segments.repairValue(damaged, reply.values[at] as Uint8Array);
         }
         endIfDone();
         wake();
@@ -195,7 +202,7 @@ export class ValueRepair {
    * Updates a value's repair state after a round found no copy. `isComplete` means that all members answered, and
    * `mayExist` that one of them has unread files that may hold a copy.
    */
-  #notFound(
+  #handleNoCopy(
     damaged: DamagedValue,
     replies: ReadonlyMap<MemberId, FetchValuesReply>,
     isComplete: boolean,
@@ -208,19 +215,19 @@ export class ValueRepair {
     const isLost = isFinal && !mayExist;
     const isOverdue = nowMs - attempts.firstMs >= OVERDUE_MS;
     const before = damaged.search;
-    const late: Search = isFinal ? "unreadable" : "overdue";
-    const search: Search = isLost ? "lost" : isOverdue ? late : "sought";
+    const late: CopySearchState = isFinal ? "unreadable" : "overdue";
+    const search: CopySearchState = isLost ? "lost" : isOverdue ? late : "sought";
     attempts.nextMs = nowMs + (isLost ? LOST_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
     if (search !== before) {
       damaged.search = search;
-      if (isLost) attempts.nextMs = nowMs + (machine.awaited === damaged ? RETRY_MS : LOST_RETRY_MS);
+      if (isLost) attempts.nextMs = nowMs + (machine.blockingValue === damaged ? RETRY_MS : LOST_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.explanation, why: withoutAdvice(damaged.message) });
-      damaged.changed();
+      damaged.notifyWaiters();
       // Garbage collection skipped the unreadable segment, so make it check again.
       if (before === "unreadable") machine.store.segments.damaged.segmentDamaged();
       return wake();
     }
-    if (machine.awaited !== damaged) return;
+    if (machine.blockingValue !== damaged) return;
     // The entry is blocked on this value. If another member has applied the entry, this member can recover from its
     // state.
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
@@ -243,6 +250,6 @@ export class ValueRepair {
     if (reply.revision < damaged.value.modRevision)
       return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= STANDSTILL_MS;
     // A compaction that is still to be applied here may free the version.
-    return reply.compactedRevision <= machine.store.compactedRevision || machine.awaited !== null;
+    return reply.compactedRevision <= machine.store.compactedRevision || machine.blockingValue !== null;
   }
 }

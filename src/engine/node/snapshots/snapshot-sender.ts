@@ -21,7 +21,7 @@ import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-messa
 import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
 /** A transfer is given up after this many messages in a row without progress. */
-const MAX_SETBACKS = 5;
+const MAX_FAILED_ATTEMPTS = 5;
 const BACKOFF: Backoff = { firstMs: 50 };
 /** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
 export const MAX_SILENCE_MS = 60_000;
@@ -119,38 +119,39 @@ export class SnapshotSender {
     const { clock, snapshots } = this.#node;
     const maxChunkBytes = this.#chunkBytes();
     let chunkBytes = snapshots.chunkBytes;
-    let [offset, furthest, setbacks] = [0, 0, 0];
+    let [offset, furthest, failedAttempts] = [0, 0, 0];
     let progressedAtMs = -Infinity;
     // At first, and after a lost message, send an empty chunk to ask the follower for its offset.
-    let asks = true;
-    while (setbacks < MAX_SETBACKS && this.#mayContinue(request)) {
-      const data = asks ? NO_DATA : await source.read(offset, chunkBytes);
+    let isProbing = true;
+    while (failedAttempts < MAX_FAILED_ATTEMPTS && this.#mayContinue(request)) {
+      const data = isProbing ? NO_DATA : await source.read(offset, chunkBytes);
       await this.#pause(this.#rate.reserve(data.length));
       const sentAtMs = clock.nowMs();
       const reply = await this.#exchange(to, { kind: "snapshotChunk", term, leaderId, info, offset, data });
-      if (!asks) chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
+      if (!isProbing)
+        chunkBytes = Math.min(maxChunkBytes, nextChunkBytes(data.length, clock.nowMs() - sentAtMs));
       if (reply !== null && reply.term > term) return replyOf(reply.term, false);
       if (reply?.installed === true) {
         this.#node.onEvent({ kind: "snapshotSent", to, index: snapshot.index });
         return replyOf(term, true);
       }
-      const hasAsked = asks;
-      asks = reply === null;
+      const hasAsked = isProbing;
+      isProbing = reply === null;
       offset = Math.min(reply?.nextOffset ?? offset, info.totalBytes);
       if (offset > furthest) {
-        setbacks = 0;
+        failedAttempts = 0;
         furthest = offset;
         progressedAtMs = clock.nowMs();
       } else if (reply === null && this.#mayWait(transfer, progressedAtMs)) {
-        await this.#pause(backoffMs(BACKOFF, setbacks + 1));
-        setbacks = Math.min(setbacks + 1, MAX_SETBACKS - 2);
+        await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
+        failedAttempts = Math.min(failedAttempts + 1, MAX_FAILED_ATTEMPTS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
         // The follower has lost its partial file. End this transfer, so that the core restarts with the newest
         // snapshot.
         return null;
-      } else if (!hasAsked || asks) {
-        await this.#pause(backoffMs(BACKOFF, setbacks + 1));
-        setbacks += 1;
+      } else if (!hasAsked || isProbing) {
+        await this.#pause(backoffMs(BACKOFF, failedAttempts + 1));
+        failedAttempts += 1;
       }
     }
     return null;

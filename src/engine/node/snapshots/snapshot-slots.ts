@@ -35,7 +35,7 @@ export function isOwnSlot(
 }
 
 /** Returns this member's position among the voters as a fraction from 0 to 1, to stagger work by time. */
-export function shareBefore({ id, configuration }: Pick<RaftStatus, "id" | "configuration">): number {
+export function staggerFraction({ id, configuration }: Pick<RaftStatus, "id" | "configuration">): number {
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   return voters.includes(id) ? voters.indexOf(id) / voters.length : 0;
 }

@@ -20,7 +20,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { tightLogBytes } from "../upkeep/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
-import { isOwnSlot, shareBefore } from "./snapshot-slots.ts";
+import { isOwnSlot, staggerFraction } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -36,7 +36,7 @@ const ENTRY_OVERHEAD_BYTES = 64;
  * A snapshot's cost grows with its file size, so one is due when the log has grown by half that size. After IDLE_MS without a
  * new entry, an eighth is enough: the shorter log saves memory, and time at the next start.
  */
-const SHARE = 1 / 2;
+const LOG_GROWTH_SHARE = 1 / 2;
 const IDLE_SHARE = 1 / 8;
 const IDLE_MS = 10_000;
 
@@ -48,14 +48,14 @@ const TIGHT_RECLAIM_MS = 50;
  * An idle server drops its whole log if it exceeds this fraction of the store's size (at least one segment), unless
  * `keepsWhenQuiet` is set. Idle means that the log grew by less than QUIET_SHARE of a segment in QUIET_MS.
  */
-const BULKY_SHARE = 1 / 8;
+const MAX_IDLE_LOG_SHARE = 1 / 8;
 const QUIET_SHARE = 1 / 256;
 const QUIET_MS = 5000;
 
 const MAX_CALLERS = 64;
 
 /** A call of `takeNow`. */
-interface Caller {
+interface SnapshotWaiter {
   /** The snapshot must cover this entry. */
   readonly index: LogIndex;
   readonly resolve: (info: SnapshotInfo) => void;
@@ -75,7 +75,7 @@ export class SnapshotTaker {
     readonly before: SnapshotInfo | null;
     readonly done: (info: SnapshotInfo) => void;
   } | null = null;
-  #callers: Caller[] = [];
+  #callers: SnapshotWaiter[] = [];
   /** How many log entries to keep behind the snapshot that is being written. */
   #keepEntries = 0;
   #notBeforeMs = 0;
@@ -92,7 +92,7 @@ export class SnapshotTaker {
   #lastMs = -Infinity;
   #collectedBytes = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
-  #owedMs: number | null = null;
+  #checkpointNeededSinceMs: number | null = null;
 
   constructor(node: NodeContext, feed: LogFeed) {
     this.#feed = feed;
@@ -119,15 +119,20 @@ export class SnapshotTaker {
     if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
       [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
     }
-    this.#owedMs = this.owesCheckpoint ? (this.#owedMs ?? nowMs) : null;
+    this.#checkpointNeededSinceMs = this.owesCheckpoint ? (this.#checkpointNeededSinceMs ?? nowMs) : null;
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
     // Wait for deferred deletion records, because freezing would write them all in one long turn.
-    if (machine.store.deletions.lackRecords) return;
-    const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
+    if (machine.store.deletions.hasDeferredRecords) return;
+    const share = nowMs - this.#busyMs < IDLE_MS ? LOG_GROWTH_SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;
-    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(status, nowMs) && !this.#mends(nowMs))
+    if (
+      !isWanted &&
+      !this.#isDue(status, share) &&
+      !this.#freesSpace(status, nowMs) &&
+      !this.#repairsDamagedFile(nowMs)
+    )
       return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
@@ -226,7 +231,7 @@ export class SnapshotTaker {
     if (!this.#takesCheckpoints || nowMs < this.#lastMs + pauseMs) return false;
     // Stagger the checkpoints, because after a compaction all members collect segments at the same time.
     const isBusy = nowMs < this.#busyMs + RECLAIM_MS;
-    const turnMs = (this.#owedMs ?? -Infinity) + shareBefore(status) * RECLAIM_MS;
+    const turnMs = (this.#checkpointNeededSinceMs ?? -Infinity) + staggerFraction(status) * RECLAIM_MS;
     if (isBusy && !diskSpace.isTight && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
   }
@@ -240,21 +245,21 @@ export class SnapshotTaker {
   }
 
   /** Returns whether a snapshot would replace a damaged file. */
-  #mends(nowMs: number): boolean {
+  #repairsDamagedFile(nowMs: number): boolean {
     const { storage, machine } = this.#node;
     if (storage.fileScrubber?.hasDamage !== true || nowMs < this.#lastMs + RECLAIM_MS) return false;
     // Release 0.1 does not support a second snapshot at the same index.
     if (!this.#takesCheckpoints && machine.appliedIndex === storage.snapshotInfo?.position.index)
       return false;
-    return this.#mendedThrough(machine.appliedIndex) !== null;
+    return this.#repairedThrough(machine.appliedIndex) !== null;
   }
 
   get #isCheckpointDamaged(): boolean {
     return this.#takesCheckpoints && this.#node.storage.fileScrubber?.isCheckpointDamaged === true;
   }
 
-  #mendedThrough(index: LogIndex): LogIndex | null {
-    return this.#node.storage.fileScrubber?.mendedThrough(index) ?? null;
+  #repairedThrough(index: LogIndex): LogIndex | null {
+    return this.#node.storage.fileScrubber?.compactionIndexForRepair(index) ?? null;
   }
 
   /** Returns whether an idle server should drop its whole log. That needs every entry to be applied and replicated. */
@@ -264,7 +269,7 @@ export class SnapshotTaker {
     if (!this.#takesCheckpoints || nowMs < Math.max(this.#quietMs, this.#lastMs) + QUIET_MS) return false;
     const { size, tuning } = machine.store.segments;
     return (
-      storage.logBytes > BULKY_SHARE * Math.max(size, tuning.segmentBytes) &&
+      storage.logBytes > MAX_IDLE_LOG_SHARE * Math.max(size, tuning.segmentBytes) &&
       Math.min(machine.appliedIndex, raft.replicatedIndex) >= lastLogIndex
     );
   }
@@ -354,7 +359,7 @@ export class SnapshotTaker {
   /** Tells the core to compact its log. Returns false if the core no longer needs the snapshot. */
   #compact(snapshot: SnapshotPosition, store: RevisionStore): boolean {
     const { raft, wake, machine } = this.#node;
-    const through = Math.max(this.#lastUnneeded(snapshot.index), this.#mendedThrough(snapshot.index) ?? 0);
+    const through = Math.max(this.#lastUnneeded(snapshot.index), this.#repairedThrough(snapshot.index) ?? 0);
     const compacted = raft.compact(snapshot, through, store === machine.store);
     wake();
     return compacted;

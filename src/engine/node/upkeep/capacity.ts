@@ -41,10 +41,10 @@ export class Capacity {
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
-  #alarming: Promise<unknown> | null = null;
+  #pendingAlarm: Promise<unknown> | null = null;
   #resources: Resources | null = null;
   /** How large the segments and the history could grow on this disk, as last measured. Null if unknown. */
-  #diskRoom: { readonly segments: number; readonly history: number } | null = null;
+  #diskCapacity: { readonly segments: number; readonly history: number } | null = null;
 
   constructor(
     id: MemberId,
@@ -67,7 +67,7 @@ export class Capacity {
     const { freeDiskBytes: free } = resources;
     const { segments, history } = this.#machine.store;
     this.#resources = resources;
-    this.#diskRoom =
+    this.#diskCapacity =
       free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
   }
 
@@ -80,16 +80,16 @@ export class Capacity {
 
   /** The configured quota, or else the available disk space, because etcd's alerts divide by this number. */
   get quotaBytes(): number {
-    return this.#config.space.quotaBytes ?? this.#diskRoom?.segments ?? Number.MAX_SAFE_INTEGER;
+    return this.#config.space.quotaBytes ?? this.#diskCapacity?.segments ?? Number.MAX_SAFE_INTEGER;
   }
 
   /** The history's current size plus the free disk space. */
   get availableHistoryBytes(): number {
-    return this.#diskRoom?.history ?? Infinity;
+    return this.#diskCapacity?.history ?? Infinity;
   }
 
   /** A standby's quota minus the size of its live keys, which may be negative. Infinity without a quota or a standby. */
-  get standbyRoomBytes(): number {
+  get standbyFreeQuotaBytes(): number {
     const { store, clusterInfo } = this.#machine;
     const { quotaBytes } = this.#config.space;
     if (quotaBytes === null || !clusterInfo.isStandby) return Infinity;
@@ -100,8 +100,8 @@ export class Capacity {
    * Returns whether the quota admits a standby step. History can be compacted and a load replaces all keys, so neither
    * counts.
    */
-  hasRoomFor({ action }: StandbyStep): boolean {
-    return action !== "apply" || this.standbyRoomBytes >= 0;
+  fitsQuota({ action }: StandbyStep): boolean {
+    return action !== "apply" || this.standbyFreeQuotaBytes >= 0;
   }
 
   /** How much of the quota or of the index's limit the store takes, whichever share is higher. */
@@ -123,7 +123,8 @@ export class Capacity {
   get keyShortage(): Shortage | null {
     const { store } = this.#machine;
     if (store.keys.bufferCount >= USABLE_KEY_BUFFERS) return "keyBuffers";
-    return store.memoryBytes >= this.maxIndexBytes && this.#lastingBytes() >= this.maxIndexBytes
+    return store.memoryBytes >= this.maxIndexBytes &&
+      this.#indexBytesWithoutLastDeletion() >= this.maxIndexBytes
       ? "memory"
       : null;
   }
@@ -136,7 +137,7 @@ export class Capacity {
     // During a NOSPACE alarm, leave the refusal to the state machine, which also recognizes retries.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
-    if (command.kind === "standby") return this.hasRoomFor(command.step) ? null : "quota";
+    if (command.kind === "standby") return this.fitsQuota(command.step) ? null : "quota";
     const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
@@ -166,10 +167,10 @@ export class Capacity {
     }
     const alarm = { member: alarmMemberOf(this.#id), type: NO_SPACE };
     const change = { kind: "alarm", alarm, isActive: true } as const;
-    this.#alarming ??= this.#actions
+    this.#pendingAlarm ??= this.#actions
       .propose({ kind: "clusterInfo", change, request: null, routed: null })
-      .finally(() => (this.#alarming = null));
-    await this.#alarming;
+      .finally(() => (this.#pendingAlarm = null));
+    await this.#pendingAlarm;
     return this.#machine.clusterInfo.isOutOfSpace ? null : "quota";
   }
 
@@ -177,7 +178,7 @@ export class Capacity {
    * Returns the memory of the index without the keys that the last revision has deleted. No compaction frees those before there is
    * a later revision, which a store without keys could never get.
    */
-  #lastingBytes(): number {
+  #indexBytesWithoutLastDeletion(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;
     const endsWithDeletion = history.length > 0 && !versions.isLive(history.idOf(history.end - 1));
     return endsWithDeletion

@@ -4,7 +4,7 @@
  * their own limits are.
  */
 import { DEFAULT_HISTORY, type Config } from "../../../base/config/config.ts";
-import type { Retention } from "../../../base/config/retention.ts";
+import type { AutoCompactionRetention } from "../../../base/config/retention.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import type { Revision } from "../../kv/key-version.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
@@ -40,7 +40,7 @@ export class Compactor implements HistoryOptions {
   readonly #config: Pick<Config, "history" | "retention">;
   readonly #capacity: Capacity;
   /** Samples of the revision over time, oldest first. Followers keep them too, so retention survives a leader change. */
-  readonly #seen: { readonly atMs: number; readonly revision: Revision }[] = [];
+  readonly #revisionSamples: { readonly atMs: number; readonly revision: Revision }[] = [];
   #isCompacting = false;
   #timer: Timer | null = null;
 
@@ -55,7 +55,10 @@ export class Compactor implements HistoryOptions {
     const { history, memoryBytes } = this.#machine.store;
     const max = this.#capacity.maxIndexBytes;
     const fitting = history.length + (COMPACTING_SHARE * max - memoryBytes) / CHANGE_BYTES;
-    return Math.min(this.#wanted("revisions"), Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES));
+    return Math.min(
+      this.#configuredLimit("revisions"),
+      Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES),
+    );
   }
 
   /**
@@ -64,9 +67,9 @@ export class Compactor implements HistoryOptions {
    */
   get bytes(): number {
     return Math.min(
-      this.#wanted("bytes"),
+      this.#configuredLimit("bytes"),
       Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes / 2),
-      Math.max(1, this.#capacity.standbyRoomBytes / 2),
+      Math.max(1, this.#capacity.standbyFreeQuotaBytes / 2),
     );
   }
 
@@ -77,12 +80,12 @@ export class Compactor implements HistoryOptions {
 
   /** Runs until the node halts. The first periodic compaction comes a whole period later. */
   start(node: CompactingNode, clock: Clock): void {
-    node.observe({ afterTurn: () => this.#keepLimits(node), halted: () => this.#timer?.cancel() });
+    node.observe({ afterTurn: () => this.#enforceLimits(node), halted: () => this.#timer?.cancel() });
     const { retention } = this.#config;
-    if (retention !== null) this.#keepRetention(node, clock, retention);
+    if (retention !== null) this.#enforceRetention(node, clock, retention);
   }
 
-  #keepLimits(node: CompactingNode): void {
+  #enforceLimits(node: CompactingNode): void {
     const { history, revision: latest, compactedRevision, reclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.byteLength <= bytes) return;
@@ -98,12 +101,12 @@ export class Compactor implements HistoryOptions {
     if (revision <= latest) this.#compact(node, revision);
   }
 
-  #keepRetention(node: CompactingNode, clock: Clock, retention: Retention): void {
+  #enforceRetention(node: CompactingNode, clock: Clock, retention: AutoCompactionRetention): void {
     const intervalMs =
       retention.mode === "revision"
         ? REVISION_INTERVAL_MS
         : Math.min(MAX_INTERVAL_MS, Math.max(MIN_INTERVAL_MS, retention.ms / INTERVALS));
-    this.#timer = clock.setTimer(intervalMs, () => this.#keepRetention(node, clock, retention));
+    this.#timer = clock.setTimer(intervalMs, () => this.#enforceRetention(node, clock, retention));
     const revision = this.#oldestKept(retention, clock.nowMs());
     if (revision > Math.max(1, this.#machine.store.compactedRevision)) this.#compact(node, revision);
   }
@@ -117,17 +120,17 @@ export class Compactor implements HistoryOptions {
       .finally(() => (this.#isCompacting = false));
   }
 
-  #oldestKept(retention: Retention, atMs: number): Revision {
+  #oldestKept(retention: AutoCompactionRetention, atMs: number): Revision {
     const { revision } = this.#machine;
     if (retention.mode === "revision") return revision - retention.revisions;
     // The load of a standby can set the revision back.
-    if (revision < (this.#seen.at(-1)?.revision ?? 0)) this.#seen.length = 0;
-    this.#seen.push({ atMs, revision });
-    const due = this.#seen.findLastIndex((each) => each.atMs <= atMs - retention.ms);
-    return this.#seen.splice(0, due + 1).at(-1)?.revision ?? 0;
+    if (revision < (this.#revisionSamples.at(-1)?.revision ?? 0)) this.#revisionSamples.length = 0;
+    this.#revisionSamples.push({ atMs, revision });
+    const due = this.#revisionSamples.findLastIndex((each) => each.atMs <= atMs - retention.ms);
+    return this.#revisionSamples.splice(0, due + 1).at(-1)?.revision ?? 0;
   }
 
-  #wanted(limit: "revisions" | "bytes"): number {
+  #configuredLimit(limit: "revisions" | "bytes"): number {
     const { history, retention } = this.#config;
     const hasOldMembers = this.#machine.clusterInfo.version < SEGMENTS_VERSION;
     if (hasOldMembers && history[limit] === DEFAULT_HISTORY[limit]) return FIRST_VERSION_HISTORY[limit];

@@ -9,19 +9,19 @@ import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 import {
-  COPIES,
+  WRITE_AMPLIFICATION,
   IN_FLIGHT_SHARE,
   SMALL_ADDITION_BYTES,
   SMALL_UPDATE_BYTES,
   SUCCESSOR_BYTES,
-  UPDATES_ONLY,
+  UPDATES_ONLY_SHARE,
   updateShareOf,
 } from "./disk-policy.ts";
 
 /** A follower that has been silent for this many election timeouts does not count towards a majority. */
 const SILENT_TIMEOUTS = 2;
 /** Kubernetes must write this key before it compacts, so that write is admitted periodically even on a full disk. */
-const COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
+const KUBERNETES_COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 
 type Parts = Pick<NodeContext, "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
 
@@ -58,13 +58,13 @@ export class DiskAdmission {
     report.atMs = this.#node.clock.nowMs();
     if (!hasChanged) return;
     this.#isAnyTight = this.#reports.values().some((each) => each.availableBytes < Infinity);
-    this.#count();
+    this.#updateMajoritySpace();
   }
 
   tick(): void {
     const { diskSpace, clock } = this.#node;
-    if (this.#isAnyTight || diskSpace.isShort) this.#count();
-    if (Math.min(diskSpace.availableBytes, this.#majorityBytes) > COPIES * SMALL_UPDATE_BYTES)
+    if (this.#isAnyTight || diskSpace.isShort) this.#updateMajoritySpace();
+    if (Math.min(diskSpace.availableBytes, this.#majorityBytes) > WRITE_AMPLIFICATION * SMALL_UPDATE_BYTES)
       this.#updatedBytes = 0;
     if (this.#successor === null || !diskSpace.isShort || clock.nowMs() < this.#nextTransferMs) return;
     this.#nextTransferMs = clock.nowMs() + this.#silentMs;
@@ -75,12 +75,14 @@ export class DiskAdmission {
   refusalOf(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;
     const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityBytes);
-    if (COPIES * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * availableBytes) return null;
+    if (WRITE_AMPLIFICATION * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * availableBytes)
+      return null;
     if (raft.status().role !== "leader") return null;
     const decoded = decodeCommand(command);
     if (!needsSpace(decoded)) return null;
-    if (COPIES * command.length <= availableBytes) return inFlightBytes === 0 ? null : "overloaded";
-    this.#count();
+    if (WRITE_AMPLIFICATION * command.length <= availableBytes)
+      return inFlightBytes === 0 ? null : "overloaded";
+    this.#updateMajoritySpace();
     if (this.#successor !== null) return "overloaded";
     return this.#drawsOnReserve(decoded, command.length) ? null : "diskFull";
   }
@@ -91,17 +93,18 @@ export class DiskAdmission {
     const { store } = machine;
     const puts = possiblePuts(command);
     if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
-    const isOfCompactor = bytes <= COMPACTOR.maxBytes && puts.every(({ key }) => key === COMPACTOR.key);
+    const isOfCompactor =
+      bytes <= KUBERNETES_COMPACTOR.maxBytes && puts.every(({ key }) => key === KUBERNETES_COMPACTOR.key);
     const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
     if (addsKeys && bytes > SMALL_ADDITION_BYTES) return false;
     const shareBytes = updateShareOf(store.segments.size);
     const leftBytes = Math.min(diskSpace.updateBytes, shareBytes - this.#updatedBytes);
-    if (COPIES * bytes <= leftBytes - (addsKeys ? UPDATES_ONLY * shareBytes : 0)) {
-      this.#updatedBytes += COPIES * bytes;
+    if (WRITE_AMPLIFICATION * bytes <= leftBytes - (addsKeys ? UPDATES_ONLY_SHARE * shareBytes : 0)) {
+      this.#updatedBytes += WRITE_AMPLIFICATION * bytes;
       return true;
     }
     if (!isOfCompactor || clock.nowMs() < this.#nextCompactorMs) return false;
-    this.#nextCompactorMs = clock.nowMs() + COMPACTOR.pauseMs;
+    this.#nextCompactorMs = clock.nowMs() + KUBERNETES_COMPACTOR.pauseMs;
     return true;
   }
 
@@ -109,7 +112,7 @@ export class DiskAdmission {
     return SILENT_TIMEOUTS * this.#node.raftOptions.electionTimeoutMaxTicks * this.#node.tickMs;
   }
 
-  #count(): void {
+  #updateMajoritySpace(): void {
     const { raft, clock } = this.#node;
     const { id, role, configuration } = raft.status();
     this.#majorityBytes = Infinity;

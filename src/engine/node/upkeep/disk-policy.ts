@@ -6,9 +6,9 @@
 const MIB = 1024 * 1024;
 
 /** New data takes twice its size on disk: once in the log, and once in a segment. */
-export const COPIES = 2;
+export const WRITE_AMPLIFICATION = 2;
 /** Below this much available space, files are reclaimed early. It is about what a member writes between two checkpoints. */
-export const TIGHT_BYTES = 256 * MIB;
+export const EARLY_RECLAIM_BYTES = 256 * MIB;
 /** Writes in flight may use only this fraction of the available space, because followers' reports lag behind the log. */
 export const IN_FLIGHT_SHARE = 1 / 4;
 /** The free space that followers need to take over, so that leadership does not circle among equally full disks. */
@@ -18,7 +18,7 @@ export const SMALL_UPDATE_BYTES = 64 * 1024;
 /** New keys up to this size may also use the reserve, so that a briefly full disk rejects few writes. */
 export const SMALL_ADDITION_BYTES = 1024;
 /** This fraction of the reserve's allowance for small writes is kept for updates of existing keys. */
-export const UPDATES_ONLY = 3 / 4;
+export const UPDATES_ONLY_SHARE = 3 / 4;
 /** The history may always be this large, so that a disk which another program has filled does not end the watches. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */

@@ -2,7 +2,7 @@ import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import { lacksDescriptors } from "../../storage/fs/reserve.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
-import { TIGHT_BYTES } from "./disk-policy.ts";
+import { EARLY_RECLAIM_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 
@@ -44,7 +44,7 @@ export class DiskSpace {
 
   /** Whether disk space is low, so that files are reclaimed early and the free space is reported to the leader. */
   get isTight(): boolean {
-    return this.availableBytes < TIGHT_BYTES;
+    return this.availableBytes < EARLY_RECLAIM_BYTES;
   }
 
   /** Calls `onChange` whenever the disk becomes full or has space again. */

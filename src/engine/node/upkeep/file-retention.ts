@@ -14,7 +14,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { ReplacedFiles, RetentionPolicy } from "../../storage/retention/replaced-files.ts";
 import {
   applyRetentionRule,
-  bytesOf,
+  totalFileBytes,
   type Hold,
   type ReplacedFile,
 } from "../../storage/retention/retention-rule.ts";
@@ -92,7 +92,7 @@ export class FileRetention implements RetentionPolicy {
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
     this.#isReadBackDue =
       this.#isOnlyVoter &&
-      (bytesOf(unchecked) > REPAIR_SHARE * budgetBytes ||
+      (totalFileBytes(unchecked) > REPAIR_SHARE * budgetBytes ||
         withoutRepair.toDelete.some((file) => unchecked.includes(file)));
     if (toDelete.length < files.length) this.#plan(SWEEP_MS);
     return toDelete;

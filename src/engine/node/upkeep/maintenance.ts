@@ -10,13 +10,13 @@ import { SnapshotReceiver } from "../snapshots/snapshot-receiver.ts";
 import { SnapshotTaker } from "../snapshots/snapshot-taker.ts";
 import { FileRetention } from "./file-retention.ts";
 import { ReserveKeeper } from "./reserve-keeper.ts";
-import { StoreUpkeep } from "./store-upkeep.ts";
+import { StoreMaintenance } from "./store-upkeep.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
 export class Maintenance {
   readonly snapshotReceiver: SnapshotReceiver;
   readonly snapshotTaker: SnapshotTaker;
-  readonly upkeep: StoreUpkeep;
+  readonly storeMaintenance: StoreMaintenance;
   readonly #scrubs: ScrubScheduler;
   readonly valueRepair: ValueRepair;
   readonly #reserveKeeper: ReserveKeeper | null;
@@ -33,12 +33,12 @@ export class Maintenance {
     const { replacedFiles } = context.storage;
     this.#retention =
       replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archive);
-    this.upkeep = new StoreUpkeep(context);
+    this.storeMaintenance = new StoreMaintenance(context);
     this.#scrubs = new ScrubScheduler(context);
     this.valueRepair = new ValueRepair(context);
     context.machine.onReplacing = () => {
       this.snapshotTaker.replacingStore();
-      this.upkeep.retire();
+      this.storeMaintenance.retire();
     };
   }
 
@@ -67,7 +67,7 @@ export class Maintenance {
   }
 
   beforeTurn(): void {
-    this.upkeep.update(this.snapshotTaker.owesCheckpoint);
+    this.storeMaintenance.update(this.snapshotTaker.owesCheckpoint);
   }
 
   afterTurn(status: RaftStatus): void {
@@ -81,7 +81,7 @@ export class Maintenance {
 
   async stop(): Promise<void> {
     await Promise.all([
-      this.upkeep.stop(),
+      this.storeMaintenance.stop(),
       this.#scrubs.stop(),
       this.#reserveKeeper?.stop(),
       this.#retention?.stop(),

@@ -10,7 +10,7 @@ import type { NodeContext } from "../node-parts.ts";
 const NEAR_SHARE = 0.92;
 
 /** A pinned store may use up this fraction of its remaining space, so a nearly full store can still serve large responses. */
-const ROOM_SHARE = 1 / 4;
+const FREE_SPACE_SHARE = 1 / 4;
 
 /**
  * How much a full history may grow under a pin, as a share of its limit. One revision can exceed the limit by itself, and
@@ -38,7 +38,7 @@ export class PinLimit {
   /** The store's size when pins began to block the freeing of compacted versions, or null if none do. */
   #whenPinned: (HistorySize & { readonly usedShare: number }) | null = null;
   #waiting: { readonly freed: PromiseWithResolvers<void>; readonly timer: Timer } | null = null;
-  #nextPressMs = 0;
+  #nextEvictionMs = 0;
 
   constructor(node: Parts) {
     this.#node = node;
@@ -57,7 +57,7 @@ export class PinLimit {
       freed: Promise.withResolvers(),
       timer: clock.setTimer(MAX_WAIT_MS, () => this.stop()),
     };
-    this.#nextPressMs = 0;
+    this.#nextEvictionMs = 0;
     wake();
     return this.#waiting.freed.promise;
   }
@@ -85,11 +85,11 @@ export class PinLimit {
     if (this.#retired.length > 0) this.#retired = this.#retired.filter(({ size }) => size > 0);
     if (!isPinned && this.#retired.length === 0) return;
     const pressure = this.#pressure();
-    if (pressure === null || clock.nowMs() < this.#nextPressMs) return;
-    let readers = segments.pins.press(compactedRevision, pressure);
-    for (const pins of this.#retired) readers += pins.press(Infinity, pressure);
+    if (pressure === null || clock.nowMs() < this.#nextEvictionMs) return;
+    let readers = segments.pins.evictBefore(compactedRevision, pressure);
+    for (const pins of this.#retired) readers += pins.evictBefore(Infinity, pressure);
     if (readers === 0) {
-      this.#nextPressMs = clock.nowMs() + REPEAT_MS;
+      this.#nextEvictionMs = clock.nowMs() + REPEAT_MS;
       return;
     }
     onEvent({ kind: "slowClientsDropped", readers, compactedRevision });
@@ -105,7 +105,7 @@ export class PinLimit {
     const isBeyond = (size: keyof HistorySize, limit: number): boolean =>
       history[size] > Math.max(limit, before[size] + GROWTH_SHARE * limit);
     const shareBefore = this.#whenPinned?.usedShare ?? 0;
-    const nearShare = Math.max(NEAR_SHARE, shareBefore + ROOM_SHARE * (1 - shareBefore));
+    const nearShare = Math.max(NEAR_SHARE, shareBefore + FREE_SPACE_SHARE * (1 - shareBefore));
     const isNear =
       usedShare >= nearShare || isBeyond("length", limits.revisions) || isBeyond("byteLength", limits.bytes);
     return isNear ? "near" : null;

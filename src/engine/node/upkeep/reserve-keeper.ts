@@ -1,7 +1,7 @@
 /** Measures the disk, resizes the reserve file according to disk-policy.ts, and publishes the available space (rule I8). */
 import type { Reserve } from "../../storage/fs/reserve.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { COPIES, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
+import { WRITE_AMPLIFICATION, diskBudget, type DiskMeasurement } from "./disk-policy.ts";
 
 const MEASURE_MS = 1000;
 const TIGHT_MEASURE_MS = 100;
@@ -36,7 +36,7 @@ export class ReserveKeeper {
   /** Subtracts newly written data from the available space. Called during housekeeping. */
   update(): void {
     const { machine, diskSpace } = this.#node;
-    const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);
+    const takenBytes = WRITE_AMPLIFICATION * (machine.store.segments.size - this.#segmentBytes);
     if (takenBytes <= 0) return;
     diskSpace.availableBytes = Math.max(0, this.#availableBytes - takenBytes);
     if (takenBytes > MEASURE_SHARE * Math.max(this.#reserve.unitBytes, this.#availableBytes)) this.#measure();

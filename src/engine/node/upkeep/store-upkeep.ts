@@ -17,7 +17,7 @@ const WRITE_BACK_CHUNKS = 1.5;
 /** Applying pauses when puts with `ignore_value` have copied this many chunks during one segment write. */
 const MAX_COPIED_CHUNKS = 16;
 
-export class StoreUpkeep {
+export class StoreMaintenance {
   readonly pinLimit: PinLimit;
   readonly #node: NodeContext;
   /** The segments of replaced stores, kept until their last readers finish. */
@@ -49,7 +49,7 @@ export class StoreUpkeep {
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isTight && owesCheckpoint);
-      const done = store.reclaimer.tidy(!isWriting && this.#pause === null && !lacksSpace);
+      const done = store.reclaimer.reclaimStep(!isWriting && this.#pause === null && !lacksSpace);
       if (done === "freed") {
         meter?.freed(clock.nowMs() - startMs);
         wake();

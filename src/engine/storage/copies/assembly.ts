@@ -6,18 +6,18 @@
  * each log file names the entry before it (Log Matching, Raft §5.3). The caller decides whether that state is recent enough.
  */
 import { crc32 } from "node:zlib";
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import { FIRST_VERSION } from "../../kv/cluster-version.ts";
 import type { SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { isWrittenSize } from "../log/disk-log.ts";
+import { isPossibleLogFileSize } from "../log/disk-log.ts";
 import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
 import { END } from "../log/log-record.ts";
-import { raisedAtAfter, raisedTo } from "../raised-format.ts";
-import { readNamed } from "../recovery/log-recovery.ts";
+import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
+import { readRequiredFile } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
 import {
   isLogFile,
@@ -32,7 +32,7 @@ import type { ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { firstRecordOf } from "../text-record.ts";
 
-export interface Assembly {
+export interface RecoveryCandidate {
   /** The state file's content, changed to name the files of this candidate. */
   readonly state: ServerState;
   readonly snapshot: SnapshotContent | null;
@@ -61,7 +61,10 @@ interface Directory {
   readonly stopsAtDamage: boolean;
 }
 
-interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "isTruncated" | "hasHole"> {
+interface LogChain extends Pick<
+  RecoveryCandidate,
+  "entries" | "last" | "end" | "isTorn" | "isTruncated" | "hasHole"
+> {
   readonly names: readonly string[];
 }
 
@@ -69,35 +72,37 @@ interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "
  * Yields a candidate for each complete checkpoint: first the one that `state` names, then from newest to oldest. Throws
  * if a file is unreadable or belongs to another member.
  */
-export async function* assemblies(
+export async function* recoveryCandidates(
   fs: FileSystem,
   path: string,
   state: ServerState,
   { stopsAtDamage }: Pick<Directory, "stopsAtDamage"> = { stopsAtDamage: false },
-): AsyncGenerator<Assembly> {
+): AsyncGenerator<RecoveryCandidate> {
   const names = (await fs.listDirectory(path)) ?? [];
   for (const name of new Set([state.snapshot, ...snapshotsAmong(names), null])) {
     if (name !== null && !names.includes(name)) continue;
-    const found = await assemble({ fs, path, names, state, stopsAtDamage }, name).catch((error: unknown) => {
-      if (isDamage(error)) return null;
-      throw error;
-    });
+    const found = await buildCandidate({ fs, path, names, state, stopsAtDamage }, name).catch(
+      (error: unknown) => {
+        if (isCorruptionError(error)) return null;
+        throw error;
+      },
+    );
     if (found !== null) yield found;
   }
 }
 
-/** Resolves to the first candidate that lacks no entry of any other file; null if there is none. Rejects as `assemblies` throws. */
-export async function completeAssembly(
+/** Resolves to the first candidate that lacks no entry of any other file; null if there is none. Rejects as `recoveryCandidates` throws. */
+export async function findCompleteCandidate(
   fs: FileSystem,
   path: string,
   state: ServerState,
-): Promise<Assembly | null> {
-  for await (const found of assemblies(fs, path, state))
+): Promise<RecoveryCandidate | null> {
+  for await (const found of recoveryCandidates(fs, path, state))
     if (!found.hasHole && found.gapAt === Infinity) return found;
   return null;
 }
 
-async function assemble(directory: Directory, name: string | null): Promise<Assembly | null> {
+async function buildCandidate(directory: Directory, name: string | null): Promise<RecoveryCandidate | null> {
   const { fs, path, names, state } = directory;
   const { identity } = state;
   const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
@@ -105,16 +110,16 @@ async function assemble(directory: Directory, name: string | null): Promise<Asse
   const base = snapshot?.info.position ?? ORIGIN;
   const { names: log, entries, ...chain } = await logAfter(directory, base);
   // A member keeps the file with the last entry of its checkpoint, unless that entry ends the file.
-  const lacksLog = state.log.some((each) => numberIn(each) <= Math.max(1, base.index));
+  const lacksLog = state.log.some((each) => fileNumberOf(each) <= Math.max(1, base.index));
   if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
   const segments = snapshot?.segmentList
     ? await findSegments(directory, snapshot.segmentList.segments)
     : undefined;
   if (segments === null) return null;
   const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
-  const raisedAt = raisedAtAfter(raisedTo(version, base.index), entries);
+  const raisedAt = versionRaisesAfter(withVersionRaise(version, base.index), entries);
   const forced = await forcedCheckpoint(directory, chain.last);
-  const proven = names.filter((each) => each !== forced).map(provenIndexOf);
+  const proven = names.filter((each) => each !== forced).map(lastIndexImpliedBy);
   return {
     ...chain,
     snapshot,
@@ -132,19 +137,19 @@ async function forcedCheckpoint(
 ): Promise<string | null> {
   const name = names.find((each) => snapshotIndexOf(each) === last.index + 1);
   if (name === undefined || name === state.snapshot) return null;
-  const { clusterId } = JSON.parse(firstRecordOf(await readNamed(fs, `${path}/${name}`)) ?? "{}");
+  const { clusterId } = JSON.parse(firstRecordOf(await readRequiredFile(fs, `${path}/${name}`)) ?? "{}");
   return clusterId === state.identity.clusterId ? null : name;
 }
 
 /** Returns the last entry that existed when a log file or a checkpoint was begun; 0 for other files. */
-function provenIndexOf(name: string): LogIndex {
-  return isLogFile(name) ? numberIn(name) - 1 : (snapshotIndexOf(name) ?? 0);
+function lastIndexImpliedBy(name: string): LogIndex {
+  return isLogFile(name) ? fileNumberOf(name) - 1 : (snapshotIndexOf(name) ?? 0);
 }
 
 /** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
-async function logAfter(directory: Directory, base: SnapshotPosition): Promise<Chain> {
+async function logAfter(directory: Directory, base: SnapshotPosition): Promise<LogChain> {
   const { fs, path, names, state, stopsAtDamage } = directory;
-  let chain: Chain = {
+  let chain: LogChain = {
     names: [],
     entries: [],
     last: base,
@@ -153,23 +158,23 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
     isTruncated: false,
     hasHole: false,
   };
-  let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
+  let name = names.findLast((each) => isLogFile(each) && lastIndexImpliedBy(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
-    const bytes = await readNamed(fs, `${path}/${name}`);
+    const bytes = await readRequiredFile(fs, `${path}/${name}`);
     // An empty file was copied right after its creation, so it is not damaged.
-    if (bytes.length === 0 && provenIndexOf(name) === chain.last.index) break;
+    if (bytes.length === 0 && lastIndexImpliedBy(name) === chain.last.index) break;
     let part: ReturnType<typeof readIntactPart>;
     try {
       part = readIntactPart(`${path}/${name}`, bytes, state.identity);
     } catch (error) {
-      if (stopsAtDamage && isDamage(error)) return { ...chain, names: [...chain.names, name] };
+      if (stopsAtDamage && isCorruptionError(error)) return { ...chain, names: [...chain.names, name] };
       throw error;
     }
     const { header, entries, offsets, end, damage, tornBytes } = part;
     if (damage !== null && !stopsAtDamage && !isUnfinished(bytes, end)) throw damage;
-    const known = chain.last.index - provenIndexOf(name);
+    const known = chain.last.index - lastIndexImpliedBy(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
-    if (header.firstIndex !== numberIn(name) || previousTerm !== chain.last.term) break;
+    if (header.firstIndex !== fileNumberOf(name) || previousTerm !== chain.last.term) break;
     const { index, term } = entries.at(-1) ?? chain.last;
     chain = {
       names: [...chain.names, name],
@@ -177,7 +182,7 @@ async function logAfter(directory: Directory, base: SnapshotPosition): Promise<C
       last: { index, term },
       end,
       isTorn: (bytes[end] ?? 0) !== 0,
-      isTruncated: !bytes.includes(0, end) && !isWrittenSize(bytes.length, [...offsets, end]),
+      isTruncated: !bytes.includes(0, end) && !isPossibleLogFileSize(bytes.length, [...offsets, end]),
       hasHole: damage !== null,
     };
     if (tornBytes > 0) break;
@@ -210,7 +215,7 @@ async function findSegments(
     sizes.set(name, file?.size ?? -1);
     await file?.close();
   }
-  const unused = new Set([...(state.segments ?? []), ...sizes.keys().map(numberIn)]);
+  const unused = new Set([...(state.segments ?? []), ...sizes.keys().map(fileNumberOf)]);
   const find = async ({ keys, values }: SegmentInfo): Promise<number | null> => {
     const excessOf = (number: number): number => (sizes.get(valueFileName(number, "keys")) ?? -1) - keys.size;
     const candidates = [...unused]
@@ -218,7 +223,7 @@ async function findSegments(
       .filter((number) => (sizes.get(valueFileName(number, "values")) ?? -1) >= values.size)
       .toSorted((a, b) => excessOf(a) - excessOf(b));
     for (const number of candidates) {
-      const bytes = await readNamed(fs, `${path}/${valueFileName(number, "keys")}`);
+      const bytes = await readRequiredFile(fs, `${path}/${valueFileName(number, "keys")}`);
       if (crc32(bytes.subarray(0, keys.size)) === keys.checksum) return number;
     }
     return null;
@@ -233,6 +238,6 @@ async function findSegments(
   return numbers;
 }
 
-function numberIn(name: string): number {
+function fileNumberOf(name: string): number {
   return Number(name.replaceAll(/\D/g, ""));
 }

@@ -10,19 +10,19 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { COMMIT_HINT, readCommitHint, STOP_MARK } from "../log/commit-files.ts";
-import { EndMark, readMarkFields, type MarkFields } from "../log/end-mark.ts";
+import { EndMark, readMarkFields, type EndMarkFields } from "../log/end-mark.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
 import { setAside } from "../rebuild/set-aside.ts";
-import { unnamedFiles } from "../recovery/left-overs.ts";
+import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { CORRUPT_MARK, END_MARK, STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
-import { assemblies, type Assembly } from "./assembly.ts";
+import { recoveryCandidates, type RecoveryCandidate } from "./assembly.ts";
 import { provenanceOf, type Provenance } from "./origin.ts";
 
 export interface CopiedFiles extends Provenance {
   readonly state: ServerState;
-  readonly mark: MarkFields;
+  readonly mark: EndMarkFields;
   /** Whether the member had stopped cleanly, so that its files are all from one moment. */
   readonly wasStopped: boolean;
 }
@@ -46,14 +46,14 @@ export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<Copi
  * Finds a consistent set of files in the copy, without changing it. Resolves to null if more is missing than concurrent
  * writes explain, which counts as damage.
  */
-export async function assembleCopy(
+export async function findCandidateInCopy(
   fs: FileSystem,
   { directory }: ServerFiles,
   copy: CopiedFiles,
-): Promise<Assembly | null> {
-  let best: Assembly | null = null;
-  for await (const found of assemblies(fs, directory, copy.state)) {
-    if (endsBefore(found.last, copy.mark) && !mayBeShort(fs, directory, copy, found)) continue;
+): Promise<RecoveryCandidate | null> {
+  let best: RecoveryCandidate | null = null;
+  for await (const found of recoveryCandidates(fs, directory, copy.state)) {
+    if (endsBefore(found.last, copy.mark) && !mayEndBeforeMark(fs, directory, copy, found)) continue;
     // A file that was begun after the mark was read is not from this copy.
     if (found.gapAt > copy.mark.index) return found;
     if (copy.isInPlace && (best === null || endsBefore(best.last, found.last))) best = found;
@@ -62,11 +62,11 @@ export async function assembleCopy(
 }
 
 /** Returns whether the log may end before its end mark merely because the log was copied first. */
-function mayBeShort(
+function mayEndBeforeMark(
   fs: FileSystem,
   directory: string,
   copy: CopiedFiles,
-  { state, isTorn }: Assembly,
+  { state, isTorn }: RecoveryCandidate,
 ): boolean {
   if (copy.wasStopped) return false;
   if (copy.kind === "copy") return true;
@@ -85,10 +85,10 @@ function mayBeShort(
  * Makes a recovery candidate the member's state. The end mark is written last, so that the files are still recognized
  * as a copy after a crash. The caller holds the lock.
  */
-export async function adoptAssembly(
+export async function adoptCandidate(
   fs: FileSystem,
   files: ServerFiles,
-  { state, last, end, gapAt }: Assembly,
+  { state, last, end, gapAt }: RecoveryCandidate,
   hardState: HardState,
 ): Promise<void> {
   const { directory } = files;
@@ -100,7 +100,7 @@ export async function adoptAssembly(
       .then(() => file.sync())
       .finally(() => file.close());
   }
-  if (gapAt < Infinity) await setAside(fs, files, await unnamedFiles(fs, files, state));
+  if (gapAt < Infinity) await setAside(fs, files, await unreferencedFiles(fs, files, state));
   const hint = await readCommitHint(fs, directory, clusterId);
   const outdated = [STATE_COPY, STOP_MARK, ...(hint !== null && endsBefore(last, hint) ? [COMMIT_HINT] : [])];
   for (const name of outdated) await removeFile(fs, `${directory}/${name}`, "noData");

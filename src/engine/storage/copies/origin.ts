@@ -23,7 +23,7 @@ export interface Provenance {
 }
 
 /** Returns a fingerprint that changes when the directory is copied: five checksums of file metadata, separated by spaces. */
-export function originOf(fs: FileSystem, directory: string): string {
+export function directoryFingerprint(fs: FileSystem, directory: string): string {
   const lock = fs.stampOf(`${directory}/${LOCK_NAME}`);
   const mark = fs.stampOf(`${directory}/${END_MARK}`);
   return [fs.stampOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedMs, lock?.changedMs]
@@ -41,7 +41,7 @@ export function provenanceOf(fs: FileSystem, directory: string, recorded: string
     const isCopy = createdMs > 0 && modifiedMs < createdMs + COPYING_MS;
     return { kind: isCopy ? "copy" : "original", isInPlace: !isCopy };
   }
-  const present = originOf(fs, directory).split(" ");
+  const present = directoryFingerprint(fs, directory).split(" ");
   const [isInPlace = false, isSameMark, isSameLock, isUnwritten, isUnchanged] = recorded
     .split(" ")
     .map((part, at) => part === present[at]);

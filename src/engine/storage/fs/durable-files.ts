@@ -5,7 +5,7 @@ import type { FileSystem } from "./file-system.ts";
 import { renameOver, removeFile } from "./removal.ts";
 
 /** The errors for a directory that this process may not open. */
-const FORBIDDEN: ReadonlySet<unknown> = new Set(["EACCES", "EPERM"]);
+const PERMISSION_ERRORS: ReadonlySet<unknown> = new Set(["EACCES", "EPERM"]);
 
 /** Returns where replaceFile writes the new content first. After a crash, a file with this name means nothing. */
 export function temporaryPath(path: string): string {
@@ -13,7 +13,7 @@ export function temporaryPath(path: string): string {
 }
 
 /** Makes durable what the new content of a file refers to. It runs beside the sync of that content, which saves a wait for the disk. */
-export type SyncNamed = () => Promise<unknown>;
+export type SyncReferencedFiles = () => Promise<unknown>;
 
 /**
  * Replaces a file as a whole, or creates it. At every instant, and after a power loss, `path` has the old content or the
@@ -23,14 +23,14 @@ export async function replaceFile(
   fs: FileSystem,
   path: string,
   data: Uint8Array,
-  syncNamed?: SyncNamed,
+  syncReferenced?: SyncReferencedFiles,
 ): Promise<void> {
   const temporary = temporaryPath(path);
   // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
   if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
   // Before the rename: otherwise a power loss could leave the new name with a part of the content.
-  await Promise.all([fs.syncFile(temporary), syncNamed?.()]);
+  await Promise.all([fs.syncFile(temporary), syncReferenced?.()]);
   await renameOver(fs, temporary, path, "covered");
   await fs.syncDirectory(dirname(path));
 }
@@ -72,5 +72,5 @@ async function syncParent(fs: FileSystem, path: string): Promise<void> {
 
 function isForbidden(error: unknown): boolean {
   const cause = error instanceof RaftKvError ? error.cause : null;
-  return cause instanceof Error && "code" in cause && FORBIDDEN.has(cause.code);
+  return cause instanceof Error && "code" in cause && PERMISSION_ERRORS.has(cause.code);
 }

@@ -69,7 +69,7 @@ export interface FileSystem {
    * Takes a lock, which ends with this process at the latest. Resolves to null if it is taken, by this process or another.
    * Creates a file at `path`, which must not be opened.
    */
-  lock(path: string): Promise<Lock | null>;
+  lock(path: string): Promise<FileLock | null>;
 }
 
 export interface ReadFile {
@@ -83,9 +83,9 @@ export interface ReadFile {
 }
 
 /** Bytes, a string as UTF-8, or several buffers in a row. */
-export type Appended = Uint8Array | string | readonly Uint8Array[];
+export type AppendData = Uint8Array | string | readonly Uint8Array[];
 
-export function buffersOf(data: Appended): readonly Uint8Array[] {
+export function buffersOf(data: AppendData): readonly Uint8Array[] {
   if (typeof data === "string") return [Buffer.from(data)];
   return data instanceof Uint8Array ? [data] : data;
 }
@@ -98,7 +98,7 @@ export interface AppendFile {
    * Appends the data. It must stay as it is until this resolves, and is then in the page cache. After a rejection, a part of the data
    * may be in the file.
    */
-  append(data: Appended): Promise<void>;
+  append(data: AppendData): Promise<void>;
   /**
    * Writes NULs after the end, which later appends overwrite. Readers see them, and `truncate` removes them. Writes fewer, or none, if
    * the disk is full.
@@ -118,12 +118,15 @@ export interface AppendFile {
   close(): Promise<void>;
 }
 
-export interface Lock {
+export interface FileLock {
   release(): Promise<void>;
 }
 
 /** Returns the result of `work`. Closes `opened` if `work` fails. */
-export async function orClose<T>(opened: { close(): Promise<void> }, work: () => Promise<T>): Promise<T> {
+export async function closeOnError<T>(
+  opened: { close(): Promise<void> },
+  work: () => Promise<T>,
+): Promise<T> {
   try {
     return await work();
   } catch (error) {

@@ -22,10 +22,10 @@ import { restrictUmask } from "../../../base/process/umask.ts";
 import {
   buffersOf,
   VanishedFileError,
-  type Appended,
+  type AppendData,
   type AppendFile,
   type FileSystem,
-  type Lock,
+  type FileLock,
   type ReadFile,
   type FileStamp,
 } from "./file-system.ts";
@@ -40,7 +40,7 @@ export interface FileMeter {
 const MAX_LOCK_ATTEMPTS = 10;
 
 /** Errors that may be over a moment later: no free space, quota exceeded, no free descriptor in this process or system. */
-const TEMPORARY: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
+const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "ENFILE"]);
 
 /**
  * How often syncs check that the path still leads to the file. A check takes 3 µs: with one for every sync, that was 3 % of a
@@ -104,7 +104,7 @@ export class OsFileSystem implements FileSystem {
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
-    return orNull(["ENOENT"], `cannot read ${path}`, async () => {
+    return nullOnErrno(["ENOENT"], `cannot read ${path}`, async () => {
       const { handle } = await openFile(path, "r");
       try {
         return await handle.readFile();
@@ -115,7 +115,7 @@ export class OsFileSystem implements FileSystem {
   }
 
   async writeFile(path: string, data: Uint8Array): Promise<void> {
-    await attempt(`cannot write ${path}`, () => Bun.write(path, data, { createPath: false }));
+    await withErrorContext(`cannot write ${path}`, () => Bun.write(path, data, { createPath: false }));
   }
 
   async syncFile(path: string): Promise<void> {
@@ -123,23 +123,23 @@ export class OsFileSystem implements FileSystem {
   }
 
   async rename(from: string, to: string): Promise<void> {
-    await attempt(`cannot rename ${from} to ${to}`, () => rename(from, to));
+    await withErrorContext(`cannot rename ${from} to ${to}`, () => rename(from, to));
   }
 
   async removeFile(path: string): Promise<void> {
-    await attempt(`cannot remove ${path}`, () => rm(path, { force: true }));
+    await withErrorContext(`cannot remove ${path}`, () => rm(path, { force: true }));
   }
 
   async removeDirectory(path: string): Promise<void> {
-    await orNull(["ENOENT", "ENOTEMPTY", "EEXIST"], `cannot remove ${path}`, () => rmdir(path));
+    await nullOnErrno(["ENOENT", "ENOTEMPTY", "EEXIST"], `cannot remove ${path}`, () => rmdir(path));
   }
 
   async makeDirectory(path: string): Promise<void> {
-    await attempt(`cannot create directory ${path}`, () => mkdir(path, { recursive: true }));
+    await withErrorContext(`cannot create directory ${path}`, () => mkdir(path, { recursive: true }));
   }
 
   async listDirectory(path: string): Promise<readonly string[] | null> {
-    const names = await orNull(["ENOENT"], `cannot list ${path}`, () => readdir(path));
+    const names = await nullOnErrno(["ENOENT"], `cannot list ${path}`, () => readdir(path));
     return names === null ? null : names.toSorted();
   }
 
@@ -148,7 +148,7 @@ export class OsFileSystem implements FileSystem {
   }
 
   async openRead(path: string, staysOnDisk = false): Promise<ReadFile | null> {
-    return orNull(["ENOENT"], `cannot open ${path}`, async () => {
+    return nullOnErrno(["ENOENT"], `cannot open ${path}`, async () => {
       const { handle, size } = await openFile(path, "r");
       if (!staysOnDisk) return new OsReadFile(path, handle, size);
       await handle.close();
@@ -161,7 +161,7 @@ export class OsFileSystem implements FileSystem {
   }
 
   async openAppend(path: string, paddingBytes = 0): Promise<AppendFile> {
-    return attempt(`cannot open ${path}`, async () => {
+    return withErrorContext(`cannot open ${path}`, async () => {
       const { handle, size, inode } = await openFile(path, "a");
       return new OsAppendFile(path, handle, size - paddingBytes, inode, this.#meterOf(path));
     });
@@ -171,7 +171,7 @@ export class OsFileSystem implements FileSystem {
    * Bun has no file locks, so this begins an exclusive SQLite transaction. The kernel releases its lock when the process
    * ends. eraseServer removes the lock file while it holds the lock, so check that `path` still leads to the locked file.
    */
-  async lock(path: string): Promise<Lock | null> {
+  async lock(path: string): Promise<FileLock | null> {
     for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {
       const before = identityAt(path);
       const database = lockDatabase(path);
@@ -207,7 +207,7 @@ class OsAppendFile implements AppendFile {
     return this.#size;
   }
 
-  async append(data: Appended): Promise<void> {
+  async append(data: AppendData): Promise<void> {
     let buffers = buffersOf(data);
     let byteLength = 0;
     for (const { length } of buffers) byteLength += length;
@@ -222,7 +222,7 @@ class OsAppendFile implements AppendFile {
             ? writeSync(this.#handle.fd, first, 0, first.length, this.#size)
             : (await this.#handle.writev(buffers.slice(0, MAX_WRITE_BUFFERS), this.#size)).bytesWritten;
         this.#size += count;
-        if (this.#size < end) buffers = restOf(buffers, count);
+        if (this.#size < end) buffers = skipBytes(buffers, count);
       }
       this.#meter?.appended(byteLength, performance.now() - startMs);
     } catch (error) {
@@ -266,20 +266,20 @@ class OsAppendFile implements AppendFile {
   }
 
   readIfDeleted(): Promise<Uint8Array | null> {
-    return attempt(`cannot read ${this.#path}`, async () =>
+    return withErrorContext(`cannot read ${this.#path}`, async () =>
       (await this.#handle.stat()).nlink === 0 ? this.#handle.readFile() : null,
     );
   }
 
   async truncate(size: number): Promise<void> {
-    await attempt(`cannot cut ${this.#path}`, () => this.#handle.truncate(size));
+    await withErrorContext(`cannot cut ${this.#path}`, () => this.#handle.truncate(size));
     this.#size = size;
   }
 
   async close(): Promise<void> {
     // Wait for a pending sync, which could otherwise hit another file that reuses the descriptor.
     while (this.#syncing !== null) await this.#syncing;
-    await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+    await withErrorContext(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
   }
 }
 
@@ -303,7 +303,7 @@ class OsReadFile implements ReadFile {
   }
 
   async read(offset: number, maxBytes: number): Promise<Uint8Array> {
-    return attempt(`cannot read ${this.#path}`, async () => {
+    return withErrorContext(`cannot read ${this.#path}`, async () => {
       const bytes = Buffer.allocUnsafe(maxBytes);
       // The kernel may return fewer bytes although there are more.
       for (let filled = 0; filled < maxBytes;) {
@@ -317,11 +317,11 @@ class OsReadFile implements ReadFile {
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
     if (this.#handle.fd < 0) throw new AssertionError(`${this.#path} is read after it was closed`);
-    return readNow(this.#path, this.#handle, target, at, maxBytes, offset);
+    return readFullySync(this.#path, this.#handle, target, at, maxBytes, offset);
   }
 
   async close(): Promise<void> {
-    await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
+    await withErrorContext(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
   }
 }
 
@@ -339,23 +339,23 @@ class ReopenedReadFile implements ReadFile {
     const { path } = this.#file;
     const file = new OsReadFile(
       path,
-      await attempt(`cannot open ${path}`, () => open(path, READ)),
+      await withErrorContext(`cannot open ${path}`, () => open(path, READ)),
       this.size,
     );
     return file.read(offset, maxBytes).finally(() => file.close());
   }
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
-    return readNow(this.#file.path, this.#file, target, at, maxBytes, offset);
+    return readFullySync(this.#file.path, this.#file, target, at, maxBytes, offset);
   }
 
   close(): Promise<void> {
-    return attempt(`cannot close ${this.#file.path}`, async () => this.#file.close(), ioError);
+    return withErrorContext(`cannot close ${this.#file.path}`, async () => this.#file.close(), ioError);
   }
 }
 
 /** Returns the buffers without their first `byteLength` bytes. */
-function restOf(buffers: readonly Uint8Array[], byteLength: number): readonly Uint8Array[] {
+function skipBytes(buffers: readonly Uint8Array[], byteLength: number): readonly Uint8Array[] {
   let skipped = byteLength;
   for (const [at, bytes] of buffers.entries()) {
     if (skipped < bytes.length) return [bytes.subarray(skipped), ...buffers.slice(at + 1)];
@@ -365,7 +365,7 @@ function restOf(buffers: readonly Uint8Array[], byteLength: number): readonly Ui
 }
 
 /** See `ReadFile.readInto`. */
-function readNow(
+function readFullySync(
   path: string,
   file: { readonly fd: number },
   target: Uint8Array,
@@ -404,9 +404,9 @@ async function openFile(
 }
 
 async function syncPath(path: string, what: string): Promise<void> {
-  const handle = await attempt(what, () => open(path, "r"));
+  const handle = await withErrorContext(what, () => open(path, "r"));
   try {
-    await attempt(what, () => handle.sync(), ioError);
+    await withErrorContext(what, () => handle.sync(), ioError);
     flushDriveCache(handle, path);
   } finally {
     await handle.close();
@@ -457,7 +457,7 @@ function lockDatabase(path: string): Database | null {
 }
 
 /** Returns the result of `run`. Converts an error with `asError`; `what` begins its message. */
-async function attempt<T>(what: string, run: () => Promise<T>, asError = asRaftKvError): Promise<T> {
+async function withErrorContext<T>(what: string, run: () => Promise<T>, asError = asRaftKvError): Promise<T> {
   try {
     return await run();
   } catch (error) {
@@ -466,7 +466,7 @@ async function attempt<T>(what: string, run: () => Promise<T>, asError = asRaftK
 }
 
 /** Returns the result of `run`; null if it fails with one of the `expected` errno names. */
-async function orNull<T>(
+async function nullOnErrno<T>(
   expected: readonly string[],
   what: string,
   run: () => Promise<T>,
@@ -485,7 +485,7 @@ function errnoName(error: unknown): string {
 
 /** Converts an error of any call but a sync, which must not be repeated and so is always "io". */
 function asRaftKvError(what: string, error: unknown): RaftKvError {
-  return TEMPORARY.has(errnoName(error))
+  return TRANSIENT_ERRORS.has(errnoName(error))
     ? new RaftKvError("diskFull", `${what}: ${describeError(error)}`, { cause: error })
     : ioError(what, error);
 }

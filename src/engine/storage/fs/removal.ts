@@ -7,7 +7,7 @@ import { basename } from "node:path";
 import { assert } from "../../../base/assert.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
-export type Evidence =
+export type RemovalEvidence =
   /** The file is a mark, a lock or a reserve, or has a temporary name. Or the bytes were read, and contain no record. */
   | "noData"
   /** The caller has written the bytes itself, and no state file has named them. */
@@ -24,14 +24,19 @@ export type Evidence =
 const DATA_FILE = /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;
 
 /** Does nothing if the file does not exist. Not durable. */
-export function removeFile(fs: FileSystem, path: string, evidence: Evidence): Promise<void> {
-  requireFit(path, evidence);
+export function removeFile(fs: FileSystem, path: string, evidence: RemovalEvidence): Promise<void> {
+  assertEvidenceApplies(path, evidence);
   return fs.removeFile(path);
 }
 
 /** Gives the complete and durable file `from` the name `path`, which another file may have. Not durable. */
-export function renameOver(fs: FileSystem, from: string, path: string, evidence: Evidence): Promise<void> {
-  requireFit(path, evidence);
+export function renameOver(
+  fs: FileSystem,
+  from: string,
+  path: string,
+  evidence: RemovalEvidence,
+): Promise<void> {
+  assertEvidenceApplies(path, evidence);
   return fs.rename(from, path);
 }
 
@@ -42,11 +47,11 @@ export function moveFile(fs: FileSystem, from: string, to: string): Promise<void
 }
 
 /** Cuts a file to `size` bytes. Not durable. */
-export function cutFile(file: AppendFile, size: number, evidence: Evidence): Promise<void> {
+export function cutFile(file: AppendFile, size: number, evidence: RemovalEvidence): Promise<void> {
   assert(size <= file.size, `a cut of bytes that are ${evidence} would extend the file`);
   return file.truncate(size);
 }
 
-function requireFit(path: string, evidence: Evidence): void {
+function assertEvidenceApplies(path: string, evidence: RemovalEvidence): void {
   assert(evidence !== "noData" || !DATA_FILE.test(basename(path)), `${path} has data`);
 }

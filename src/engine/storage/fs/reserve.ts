@@ -36,7 +36,7 @@ export class Reserve {
   readonly #path: string;
   #size = 0;
   #releases = 0;
-  #last: Promise<unknown> = Promise.resolve();
+  #lastChange: Promise<unknown> = Promise.resolve();
 
   constructor(fs: FileSystem, directory: string, freeBytes: Reserve["freeBytes"], unitBytes: number = MIB) {
     this.unitBytes = unitBytes;
@@ -61,7 +61,7 @@ export class Reserve {
     const before = this.#releases;
     if (!this.#fs.exists(this.#path)) {
       // Another call may just be deleting the file.
-      await this.#last;
+      await this.#lastChange;
       return this.#releases > before;
     }
     this.onDrawn();
@@ -74,7 +74,7 @@ export class Reserve {
   }
 
   /** Returns a view of `fs` whose writes find the disk full only when the reserve is used up. */
-  backing(fs: FileSystem): FileSystem {
+  wrapFileSystem(fs: FileSystem): FileSystem {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
       if (!(await this.draw(error))) throw error;
     };
@@ -111,10 +111,10 @@ export class Reserve {
         return file.close();
       });
     };
-    const done = this.#last.then(run).catch((error: unknown) => {
+    const done = this.#lastChange.then(run).catch((error: unknown) => {
       if (!isDiskFull(error)) throw error;
     });
-    this.#last = done.catch(() => {});
+    this.#lastChange = done.catch(() => {});
     return done;
   }
 }

@@ -2,7 +2,7 @@ import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
-export type WhenFull = (error: RaftKvError) => Promise<void>;
+export type DiskFullHandler = (error: RaftKvError) => Promise<void>;
 
 /** What frees space for refused calls: see reserve.ts. */
 interface SpaceSource {
@@ -12,15 +12,19 @@ interface SpaceSource {
   readonly refusedCalls: Set<object>;
 }
 
-type Repeat = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
+type RetryCall = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
 
 /**
  * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
  * descriptor, is undone and repeated until it succeeds. So the storage of a running server need not know: its writes take
  * longer while the disk is full, and are not acknowledged before they are done.
  */
-export function retryingFileSystem(fs: FileSystem, whenFull: WhenFull, source?: SpaceSource): FileSystem {
-  const repeat: Repeat = (call, undo) => repeatWhileFull(whenFull, source, call, undo);
+export function retryingFileSystem(
+  fs: FileSystem,
+  whenFull: DiskFullHandler,
+  source?: SpaceSource,
+): FileSystem {
+  const repeat: RetryCall = (call, undo) => repeatWhileFull(whenFull, source, call, undo);
   return {
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
@@ -42,7 +46,7 @@ export function retryingFileSystem(fs: FileSystem, whenFull: WhenFull, source?: 
   };
 }
 
-function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
+function retryingFile(file: AppendFile, repeat: RetryCall): AppendFile {
   // File systems that copy on write need space even to cut a file.
   const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {
@@ -67,7 +71,7 @@ function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
 }
 
 async function repeatWhileFull<T>(
-  whenFull: WhenFull,
+  whenFull: DiskFullHandler,
   source: SpaceSource | undefined,
   call: () => Promise<T>,
   undo?: () => Promise<void>,

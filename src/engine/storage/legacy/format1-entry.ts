@@ -22,12 +22,15 @@ export function convertEntry(entry: Format1Entry, retries: Pick<Format1Retries, 
   const request = clientId === undefined ? null : { clientId, requestId };
   const fingerprint = request === null ? "" : textFingerprint(entry.kind === "put" ? pairs[0] : pairs);
   if (!retries.admit(entry, fingerprint)) return noop;
-  const writes = pairs.map(([key = "", value = ""]) => ({ key: bytesOf(key), value: bytesOf(value) }));
+  const writes = pairs.map(([key = "", value = ""]) => ({
+    key: textToByteString(key),
+    value: textToByteString(value),
+  }));
   const command = encodeCommand({ kind: "baseWrites", writes, fingerprint, request, routed: null });
   return { index, term, payload: { kind: "command", command } };
 }
 
-export function bytesOf(text: string): ByteString {
+export function textToByteString(text: string): ByteString {
   return Buffer.byteLength(text) === text.length ? text : encodeText(text).toString("latin1");
 }
 

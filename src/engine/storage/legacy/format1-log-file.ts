@@ -10,7 +10,7 @@
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { corrupted, wrongFormat } from "../refusal.ts";
+import { corruptFileError, wrongFormat } from "../refusal.ts";
 import { holdsUnwrittenSector, type LogOwner } from "../log/log-file.ts";
 import { FORMAT } from "../server-files.ts";
 import { decodeTextRecord } from "../text-record.ts";
@@ -70,7 +70,7 @@ export function scanFormat1LogFile(
   onEntry: (entry: Format1Entry) => void,
 ): Format1LogFile {
   const header = recordAt(bytes, 0) as Header | null;
-  if (header === null) throw corrupted(path, 0, "the log file's header is damaged");
+  if (header === null) throw corruptFileError(path, 0, "the log file's header is damaged");
   if (header.format !== 1) throw wrongFormat(path, header.format, FORMAT);
   let last: SnapshotPosition = { index: header.firstIndex - 1, term: header.previousTerm };
   let end = nextLine(bytes, 0);
@@ -85,7 +85,7 @@ export function scanFormat1LogFile(
       return { header, last, end, tornBytes: 0, isSealed: true };
     }
     if (line.index !== index || line.term < last.term || !KINDS.has(line.kind)) {
-      throw corrupted(path, end, `this is not entry ${index}`);
+      throw corruptFileError(path, end, `this is not entry ${index}`);
     }
     onEntry(line);
     last = line;
@@ -99,7 +99,7 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
     const afterNuls = start + bytes.subarray(start, nextLine(bytes, start)).lastIndexOf(0) + 1;
     const { synced = 0, nextIndex = 0 } = (recordAt(bytes, afterNuls) ?? {}) as Line;
     if (synced >= index || nextIndex > index) {
-      throw corrupted(
+      throw corruptFileError(
         path,
         offset,
         `entry ${index} is damaged, and a later record proves that it was durable`,
@@ -108,7 +108,7 @@ function requireTorn(path: string, bytes: Buffer, offset: number, index: LogInde
   }
   if (holdsUnwrittenSector(bytes, offset, nextLine(bytes, offset))) return;
   if (bytes.includes(NEWLINE, offset) || decodeTextRecord(bytes, offset, bytes.length - 1) !== null) {
-    throw corrupted(path, offset, `entry ${index} is complete, but damaged`);
+    throw corruptFileError(path, offset, `entry ${index} is complete, but damaged`);
   }
 }
 

@@ -36,7 +36,7 @@ export async function migrateFormat1(
   const { directory } = files;
   const { identity, hardState } = server.state;
   try {
-    await removeAttempt(fs, files);
+    await removePartialMigration(fs, files);
     await removeFile(fs, `${directory}/${FORMAT_1_RESERVE}`, "noData");
     const snapshot = await writeSnapshot(fs, directory, server);
     const log = await writeLog(fs, directory, server);
@@ -47,7 +47,7 @@ export async function migrateFormat1(
     if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
     // The error may have come after the rename. Then the new files are the ones that count.
     if ((await readFormat1State(fs, files)) === null) throw error;
-    await removeAttempt(fs, files);
+    await removePartialMigration(fs, files);
     const advice = "The old files are unchanged: make room for a second copy of them, and start again";
     throw new RaftKvError(
       "diskFull",
@@ -57,7 +57,10 @@ export async function migrateFormat1(
   }
 }
 
-async function removeAttempt(fs: FileSystem, { directory, stateFileTemporary }: ServerFiles): Promise<void> {
+async function removePartialMigration(
+  fs: FileSystem,
+  { directory, stateFileTemporary }: ServerFiles,
+): Promise<void> {
   await removeFile(fs, stateFileTemporary, "noData");
   for (const name of (await fs.listDirectory(directory)) ?? []) {
     if (isServerData(name) && !isFormat1Data(name)) await removeFile(fs, `${directory}/${name}`, "neverUsed");

@@ -2,7 +2,7 @@
 import type { Entry, MemberId } from "../../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { corrupted, unusable } from "../refusal.ts";
+import { corruptFileError, unusableFileError } from "../refusal.ts";
 import type { ServerFiles } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { convertEntry } from "./format1-entry.ts";
@@ -16,7 +16,7 @@ import {
 } from "./format1-log-file.ts";
 import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
-import { readNamed, requireKnownTerm } from "../recovery/log-recovery.ts";
+import { readRequiredFile, requireKnownTerm } from "../recovery/log-recovery.ts";
 
 export interface Format1Server {
   readonly state: Format1State;
@@ -85,7 +85,7 @@ async function readLogFiles(
   const logFiles: LogFile[] = [];
   for (const name of names) {
     const path = `${directory}/${name}`;
-    const bytes = await readNamed(fs, path);
+    const bytes = await readRequiredFile(fs, path);
     const before = logFiles.at(-1);
     if (name === names.at(-1) && before?.isSealed === false && before.tornBytes === 0 && isUnfinished(bytes))
       break;
@@ -107,30 +107,31 @@ function entriesAfter(
   { installing, logReaches }: Format1State,
 ): readonly Format1Entry[] {
   const [first, last] = [logFiles[0], logFiles.at(-1)];
-  if (first === undefined || last === undefined) throw corrupted(directory, null, "the log is missing");
-  if (last.isSealed) throw corrupted(last.path, null, "the log file after this one is missing");
+  if (first === undefined || last === undefined)
+    throw corruptFileError(directory, null, "the log is missing");
+  if (last.isSealed) throw corruptFileError(last.path, null, "the log file after this one is missing");
   const base = baseOf(first);
   if (base.index > snapshot.index) {
-    throw corrupted(
+    throw corruptFileError(
       first.path,
       null,
       `entries ${snapshot.index + 1} to ${base.index} are missing before this file`,
     );
   }
   const entries = logFiles.flatMap((logFile) => logFile.entries);
-  const isInstalled = isSame(snapshot, installing);
+  const isInstalled = isSamePosition(snapshot, installing);
   // Installing a snapshot empties the old log, begins the new one, and deletes the old one. A crash in between leaves a
   // harmless gap.
-  if (isInstalled && entries.length === 0 && isSame(snapshot, last.last)) return [];
+  if (isInstalled && entries.length === 0 && isSamePosition(snapshot, last.last)) return [];
   requireNoGap(logFiles);
   const reaches = (position: SnapshotPosition): boolean =>
-    position.index < base.index || isSame(position, entries[position.index - base.index - 1] ?? base);
+    position.index < base.index || isSamePosition(position, entries[position.index - base.index - 1] ?? base);
   if (isInstalled && !reaches(snapshot)) return [];
   const lost = [snapshot, isInstalled ? snapshot : (logReaches ?? snapshot)].find(
     (position) => !reaches(position),
   );
   if (lost === undefined) return entries.slice(snapshot.index - base.index);
-  throw corrupted(
+  throw corruptFileError(
     last.path,
     last.end,
     `the log lacks entry ${lost.index} of term ${lost.term}, which was durable`,
@@ -140,8 +141,8 @@ function entriesAfter(
 function requireNoGap(logFiles: readonly LogFile[]): void {
   for (const [at, logFile] of logFiles.entries()) {
     const before = logFiles[at - 1];
-    if (before === undefined || isSame(before.last, baseOf(logFile))) continue;
-    throw corrupted(
+    if (before === undefined || isSamePosition(before.last, baseOf(logFile))) continue;
+    throw corruptFileError(
       logFile.path,
       0,
       `does not continue the log, which ends with entry ${before.last.index} of term ${before.last.term}`,
@@ -153,10 +154,11 @@ function baseOf({ header }: LogFile): SnapshotPosition {
   return { index: header.firstIndex - 1, term: header.previousTerm };
 }
 
-function isSame(left: SnapshotPosition, right: SnapshotPosition | null): boolean {
+function isSamePosition(left: SnapshotPosition, right: SnapshotPosition | null): boolean {
   return left.index === right?.index && left.term === right.term;
 }
 
 function requireOwner(path: string, kind: string, found: string | number, expected: string | number): void {
-  if (found !== expected) throw unusable(path, `belongs to ${kind} ${found}, not to ${kind} ${expected}`);
+  if (found !== expected)
+    throw unusableFileError(path, `belongs to ${kind} ${found}, not to ${kind} ${expected}`);
 }

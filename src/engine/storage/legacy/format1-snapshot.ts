@@ -15,19 +15,19 @@
  */
 import { crc32 } from "node:zlib";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
-import { TEXT_MARK } from "../../kv/retries/retry-window.ts";
+import { TEXT_FINGERPRINT_PREFIX } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { corrupted, wrongFormat } from "../refusal.ts";
+import { corruptFileError, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
-import { chunksOf, readLines } from "../snapshot/snapshot-file.ts";
+import { readFileInChunks, readLinesWithOffsets } from "../snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
-import { bytesOf, rowsOf } from "./format1-entry.ts";
+import { textToByteString, rowsOf } from "./format1-entry.ts";
 import { Format1Retries } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
 import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
-import type { FileSum } from "../../kv/store/value-segment.ts";
-import { lazyShape, zod, type Shaped } from "../../../base/shapes/lazy-shape.ts";
+import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
+import { lazyShape, zod, type InferShape } from "../../../base/shapes/lazy-shape.ts";
 
 const OPENING = '[["';
 const PREFIX_BYTES = ',["00000000",'.length;
@@ -58,7 +58,7 @@ const sectionShape = lazyShape((z) =>
 );
 
 export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<boolean> {
-  for await (const chunk of chunksOf(fs, path))
+  for await (const chunk of readFileInChunks(fs, path))
     return Buffer.from(chunk.subarray(0, OPENING.length)).toString() === OPENING;
   return false;
 }
@@ -68,7 +68,10 @@ export async function readFormat1Snapshot(
   fs: FileSystem,
   path: string,
 ): Promise<{ readonly content: SnapshotContent; readonly retries: Format1Retries }> {
-  let begun = null as { readonly header: Shaped<typeof headerShape>; readonly loader: KvStateLoader } | null;
+  let begun = null as {
+    readonly header: InferShape<typeof headerShape>;
+    readonly loader: KvStateLoader;
+  } | null;
   let retries = new Format1Retries();
   const file = await readElements(fs, path, (fields, offset) => {
     if (begun === null) {
@@ -77,18 +80,18 @@ export async function readFormat1Snapshot(
       return;
     }
     const section = sectionShape().safeParse(fields).data;
-    if (section === undefined) throw corrupted(path, offset, "not a section of a state");
+    if (section === undefined) throw corruptFileError(path, offset, "not a section of a state");
     const { retryCapacity, sessionCapacity, expiredSessions } = section;
     if (retryCapacity !== undefined)
       retries = new Format1Retries(retryCapacity, sessionCapacity, expiredSessions);
-    recall(retries, section);
+    loadRetryState(retries, section);
     for (const converted of convertSection(section)) {
       const wrong = begun.loader.add(JSON.stringify(converted));
-      if (wrong !== null) throw corrupted(path, offset, wrong);
+      if (wrong !== null) throw corruptFileError(path, offset, wrong);
     }
   });
   const state = begun?.loader.finish() ?? null;
-  if (begun === null || state === null) throw corrupted(path, null, "the state is not complete");
+  if (begun === null || state === null) throw corruptFileError(path, null, "the state is not complete");
   const { clusterId, index, term } = begun.header;
   const info = snapshotInfoOf({ index, term }, file, []);
   return {
@@ -97,30 +100,43 @@ export async function readFormat1Snapshot(
   };
 }
 
-function decodeHeader(path: string, fields: object): Shaped<typeof headerShape> {
+function decodeHeader(path: string, fields: object): InferShape<typeof headerShape> {
   const format = zod().object({ snapshot: zod().int() }).safeParse(fields).data?.snapshot ?? 1;
   if (format !== 1) throw wrongFormat(path, format, FORMAT);
   const header = headerShape().safeParse(fields).data;
-  if (header === undefined) throw corrupted(path, 0, "this is not the header of a snapshot");
+  if (header === undefined) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header;
 }
 
-function* convertSection({ retryCapacity, data, requests }: Shaped<typeof sectionShape>): Generator<object> {
+function* convertSection({
+  retryCapacity,
+  data,
+  requests,
+}: InferShape<typeof sectionShape>): Generator<object> {
   if (retryCapacity !== undefined) yield* [{ retryCapacity }, { revisions: [1, 0] }];
   if (data !== undefined)
     yield {
-      keys: rowsOf(2, data).flatMap(([key = "", value = ""]) => [bytesOf(key), bytesOf(value), 1, 1, 1, 0]),
+      keys: rowsOf(2, data).flatMap(([key = "", value = ""]) => [
+        textToByteString(key),
+        textToByteString(value),
+        1,
+        1,
+        1,
+        0,
+      ]),
     };
   if (requests !== undefined)
-    yield { requests: requests.map((value, at) => (at % 3 === 1 ? `${TEXT_MARK}${value}` : value)) };
+    yield {
+      requests: requests.map((value, at) => (at % 3 === 1 ? `${TEXT_FINGERPRINT_PREFIX}${value}` : value)),
+    };
 }
 
-function recall(
+function loadRetryState(
   retries: Format1Retries,
-  { requests = [], routedCalls = [], sessions = [] }: Shaped<typeof sectionShape>,
+  { requests = [], routedCalls = [], sessions = [] }: InferShape<typeof sectionShape>,
 ): void {
   for (const [name, fingerprint] of rowsOf(3, requests))
-    retries.requests.set(`${name}`, `${TEXT_MARK}${fingerprint}`);
+    retries.requests.set(`${name}`, `${TEXT_FINGERPRINT_PREFIX}${fingerprint}`);
   for (const [name] of rowsOf(2, routedCalls)) retries.calls.set(`${name}`, `${name}`);
   for (const [name, ...numbers] of rowsOf(6, sessions)) {
     const [pending = 0, released = 0, forgotten = 0, opener = 0] = numbers.map(Number);
@@ -133,23 +149,23 @@ async function readElements(
   fs: FileSystem,
   path: string,
   onElement: (fields: object, offset: number) => void,
-): Promise<FileSum> {
+): Promise<SizeAndChecksum> {
   let [elements, checksum, totalBytes] = [0, 0, 0];
   let expected: "element" | "closing" | "nothing" = "element";
-  for await (const { offset, line } of readLines(path, chunksOf(fs, path))) {
+  for await (const { offset, line } of readLinesWithOffsets(path, readFileInChunks(fs, path))) {
     if (expected === "element") {
       const json = decodeLine(path, line, offset);
       const end = { sections: elements - 1, checksum: checksumText(checksum) };
       if (!json.startsWith('{"end":')) onElement(parseFields(json), offset);
       else if (json === JSON.stringify({ end })) expected = "closing";
-      else throw corrupted(path, offset, "lines before this one are missing, repeated or swapped");
+      else throw corruptFileError(path, offset, "lines before this one are missing, repeated or swapped");
       elements += 1;
     } else if (expected === "closing" && line.toString() === CLOSING) expected = "nothing";
-    else throw corrupted(path, offset, "the file should end here");
+    else throw corruptFileError(path, offset, "the file should end here");
     checksum = crc32(line, checksum);
     totalBytes += line.length;
   }
-  if (expected !== "nothing") throw corrupted(path, null, "the file is empty or cut short");
+  if (expected !== "nothing") throw corruptFileError(path, null, "the file is empty or cut short");
   return { size: totalBytes, checksum };
 }
 
@@ -158,5 +174,5 @@ function decodeLine(path: string, line: Buffer, offset: number): string {
   const frame = line.toString("latin1", 0, PREFIX_BYTES) + line.subarray(-CLOSING.length).toString();
   if (frame === `${offset === 0 ? OPENING : ',["'}${checksumText(crc32(json))}",${CLOSING}`)
     return json.toString();
-  throw corrupted(path, offset, "this line is damaged");
+  throw corruptFileError(path, offset, "this line is damaged");
 }

@@ -8,12 +8,12 @@ import { initialConfiguration, type Configuration } from "../../raft/configurati
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { corrupted } from "../refusal.ts";
+import { corruptFileError } from "../refusal.ts";
 import { checksumText } from "../text-record.ts";
-import type { Identity } from "../identity.ts";
+import type { ServerIdentity } from "../identity.ts";
 
 export interface Format1State {
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   readonly hardState: HardState;
   /** An entry that was durable, so a log without it is damaged. */
   readonly logReaches: SnapshotPosition | null;
@@ -48,7 +48,7 @@ export function decodeFormat1State(path: string, bytes: Uint8Array): Format1Stat
   const { checksum, ...fields } = parseFields(Buffer.from(bytes).toString()) as Fields;
   if (fields.format !== 1) return null;
   if (checksum !== checksumText(crc32(JSON.stringify(fields)))) {
-    throw corrupted(path, null, "the checksum does not match");
+    throw corruptFileError(path, null, "the checksum does not match");
   }
   const {
     clusterId,

@@ -11,9 +11,9 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { TermRuns } from "../../raft/term-runs.ts";
 import type { SmallFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import type { Recovered } from "../storage.ts";
+import type { RecoveredStorage } from "../storage.ts";
 import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
-import { succeeds } from "../read-outcome.ts";
+import { readsIntact } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT = "commit-hint";
@@ -45,7 +45,7 @@ export class CommitFiles {
         const hinted = this.#hinted;
         if (hinted === null) return false;
         let isIntact = false;
-        await succeeds(async () => {
+        await readsIntact(async () => {
           const bytes = await this.#fs.readFile(path);
           isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
@@ -60,7 +60,7 @@ export class CommitFiles {
   }
 
   /** Reads both files, and deletes the stop mark. The caller must sync the directory before the server serves. */
-  async take(terms: TermRuns): Promise<Pick<Recovered, "committed">> {
+  async consumeAtStart(terms: TermRuns): Promise<Pick<RecoveredStorage, "committed">> {
     const marked = await this.#read(STOP_MARK, terms);
     const mark = `${this.#directory}/${STOP_MARK}`;
     if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");

@@ -21,14 +21,14 @@ import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { orClose, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { closeOnError, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { readEntries } from "./log-reading.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
-import { replaceFile, type SyncNamed } from "../fs/durable-files.ts";
+import { replaceFile, type SyncReferencedFiles } from "../fs/durable-files.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
@@ -58,7 +58,7 @@ export interface LogContent {
   readonly paddingBytes: number;
 }
 
-export interface LogParts {
+export interface DiskLogDependencies {
   readonly fs: FileSystem;
   /** The file system for `read`. Unlike `fs`, it does not wait for a free descriptor, which would count as a full disk. */
   readonly readingFs?: FileSystem;
@@ -66,17 +66,17 @@ export interface LogParts {
   readonly owner: LogOwner;
   readonly replaced: ReplacedFiles;
   /** Replaces the list of log files in the state file. */
-  readonly saveNames: (names: readonly string[], syncNamed?: SyncNamed) => Promise<void>;
+  readonly saveNames: (names: readonly string[], syncNamed?: SyncReferencedFiles) => Promise<void>;
 }
 
 /** Takes ownership of dropped log files, which would otherwise be deleted. */
-type TakeOver = (logFiles: readonly LogFile[]) => Promise<void>;
+type DroppedFilesHandler = (logFiles: readonly LogFile[]) => Promise<void>;
 
 /** The Raft log on disk. Calls must not overlap, except for `read`. After a rejection, only `close` may be called. */
 export class DiskLog {
   /** Called for each log file that is found damaged. */
   onDamage: (logFile: LogFile) => Promise<void> = async () => {};
-  readonly #parts: LogParts;
+  readonly #parts: DiskLogDependencies;
   readonly #maxLogFileBytes: number;
   /** The entry before the first one. */
   #base: SnapshotPosition;
@@ -96,7 +96,7 @@ export class DiskLog {
   readonly #damaged = new WeakSet<LogFile>();
 
   private constructor(
-    parts: LogParts,
+    parts: DiskLogDependencies,
     base: SnapshotPosition,
     logFiles: readonly LogFile[],
     file: AppendFile | null,
@@ -114,14 +114,14 @@ export class DiskLog {
    * its last entries may be in the page cache only.
    */
   static async open(
-    parts: LogParts,
+    parts: DiskLogDependencies,
     { base, logFiles, end, tornBytes, paddingBytes }: LogContent,
     options: LogOptions,
   ): Promise<DiskLog> {
     const last = logFiles.at(-1);
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
     const file = await reopen(parts, last, (size) => size === end + tornBytes, paddingBytes);
-    return orClose(file, async () => {
+    return closeOnError(file, async () => {
       if (tornBytes > 0) await cutFile(file, end, "uncommitted");
       await file.sync();
       return new DiskLog(parts, base, logFiles, file, options);
@@ -185,12 +185,12 @@ export class DiskLog {
     const truncations = this.#truncations;
     const isWritten = Math.min(limits.through, logFile.terms.lastIndex) <= this.writtenIndex;
     const read = await readEntries(readingFs, pathOf(this.#parts, logFile), logFile, from, limits);
-    if (read === null && isWritten && truncations === this.#truncations) await this.damaged(logFile);
+    if (read === null && isWritten && truncations === this.#truncations) await this.markDamaged(logFile);
     return read;
   }
 
   /** Marks a file as damaged. It gets no more appends, so that a checkpoint can replace it. May be called at any time. */
-  async damaged(logFile: LogFile): Promise<void> {
+  async markDamaged(logFile: LogFile): Promise<void> {
     if (!this.#logFiles.includes(logFile) || !this.#parts.fs.exists(pathOf(this.#parts, logFile))) return;
     this.#damaged.add(logFile);
     await this.onDamage(logFile);
@@ -216,7 +216,7 @@ export class DiskLog {
   }
 
   async #cut(from: LogIndex): Promise<void> {
-    await this.#keep(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
+    await this.#keepOnly(this.#logFiles.filter(({ firstIndex }) => firstIndex < from));
     if (this.lastIndex < from) return;
     const last = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - last.firstIndex;
@@ -231,18 +231,18 @@ export class DiskLog {
   }
 
   /** Removes the log files that have no entry after `through`, durably. `save` also names the snapshot that covers them. */
-  async compact(through: LogIndex, save: LogParts["saveNames"]): Promise<void> {
+  async compact(through: LogIndex, save: DiskLogDependencies["saveNames"]): Promise<void> {
     const { lastIndex, lastTerm } = this;
     const kept = this.#logFiles.filter(({ terms }) => terms.lastIndex > through);
     await save(kept.map(({ name }) => name));
-    await this.#drop(kept, (covered) => this.#parts.replaced.addLogFiles(covered));
+    await this.#dropAllExcept(kept, (covered) => this.#parts.replaced.addLogFiles(covered));
     this.#base = kept[0]?.terms.base ?? { index: lastIndex, term: lastTerm };
   }
 
   /** Removes all entries, durably, and continues after `snapshot`. `save` names the snapshot in the state file, too. */
-  async replace(snapshot: SnapshotPosition, save: LogParts["saveNames"]): Promise<void> {
+  async replace(snapshot: SnapshotPosition, save: DiskLogDependencies["saveNames"]): Promise<void> {
     await save([]);
-    await this.#drop([]);
+    await this.#dropAllExcept([]);
     this.#base = snapshot;
   }
 
@@ -318,7 +318,7 @@ export class DiskLog {
     const terms = new TermRuns({ index: this.lastIndex, term: this.lastTerm });
     const next: LogFile = { name, firstIndex, terms, offsets: [], end: header.length };
     const file = await fs.openAppend(pathOf(this.#parts, next));
-    await orClose(file, async () => {
+    await closeOnError(file, async () => {
       assert(file.size === 0, "a new log file did not exist");
       await file.append(header);
       const names = [...this.#logFiles, next].map(({ name }) => name);
@@ -331,14 +331,14 @@ export class DiskLog {
   }
 
   /** Names only these log files in the state file, then deletes the others. */
-  async #keep(kept: readonly LogFile[]): Promise<void> {
+  async #keepOnly(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
     await this.#parts.saveNames(kept.map(({ name }) => name));
-    await this.#drop(kept);
+    await this.#dropAllExcept(kept);
   }
 
   /** Deletes all log files but these, which are the only ones that the state file names. */
-  async #drop(kept: readonly LogFile[], takeOver?: TakeOver): Promise<void> {
+  async #dropAllExcept(kept: readonly LogFile[], takeOver?: DroppedFilesHandler): Promise<void> {
     const dropped = this.#logFiles.filter((logFile) => !kept.includes(logFile));
     const last = kept.at(-1);
     if (last !== this.#logFiles.at(-1)) {
@@ -357,26 +357,26 @@ export class DiskLog {
 }
 
 /** Returns whether a log file can ever have had this size: it grows by blocks, up to the end of a record or of the padding after one. */
-export function isWrittenSize(size: number, recordEnds: readonly number[]): boolean {
+export function isPossibleLogFileSize(size: number, recordEnds: readonly number[]): boolean {
   if (size % SIZE_UNIT_BYTES === 0) return true;
   return recordEnds.some((end) => size === end || size === end + Math.min(MAX_PADDING_BYTES, end));
 }
 
 /** Reopens a log file, and rejects if it was deleted or replaced, because appends to another file would be lost. */
 async function reopen(
-  parts: LogParts,
+  parts: DiskLogDependencies,
   logFile: LogFile,
-  isItsSize: (size: number) => boolean,
+  isExpectedSize: (size: number) => boolean,
   paddingBytes: number = 0,
 ): Promise<AppendFile> {
   const path = pathOf(parts, logFile);
   if (!parts.fs.exists(path)) throw new VanishedFileError(path);
   const file = await parts.fs.openAppend(path, paddingBytes);
-  if (isItsSize(file.size)) return file;
+  if (isExpectedSize(file.size)) return file;
   await file.close();
   throw new VanishedFileError(path);
 }
 
-function pathOf({ directory }: LogParts, { name }: LogFile): string {
+function pathOf({ directory }: DiskLogDependencies, { name }: LogFile): string {
   return `${directory}/${name}`;
 }

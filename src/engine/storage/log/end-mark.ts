@@ -13,11 +13,11 @@ import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { isDiskFull } from "../../../base/errors.ts";
 import { type SnapshotPosition, endsBefore } from "../../raft/snapshot-position.ts";
-import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { closeOnError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { cutFile } from "../fs/removal.ts";
 import { END_MARK } from "../server-files.ts";
 import { firstRecordOf, FixedTextRecord } from "../text-record.ts";
-import { originOf } from "../copies/origin.ts";
+import { directoryFingerprint } from "../copies/origin.ts";
 
 const JSON_LENGTH = 180;
 
@@ -26,7 +26,7 @@ export interface SyncedEnd extends SnapshotPosition {
   readonly isExact: boolean;
 }
 
-export interface MarkFields extends SnapshotPosition {
+export interface EndMarkFields extends SnapshotPosition {
   readonly cluster: number;
   readonly bootId: string;
   /** The directory's fingerprint, which reveals a copy (copies/origin.ts). Release 0.4 wrote none. */
@@ -50,9 +50,9 @@ export async function readMarkFields(
   fs: FileSystem,
   directory: string,
   clusterId: string,
-): Promise<MarkFields | null> {
+): Promise<EndMarkFields | null> {
   const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK}`));
-  const fields: MarkFields = JSON.parse(json ?? "{}");
+  const fields: EndMarkFields = JSON.parse(json ?? "{}");
   return fields.cluster === crc32(clusterId) ? fields : null;
 }
 
@@ -79,7 +79,7 @@ export class EndMark {
     this.#file = file;
     this.#cluster = crc32(clusterId);
     this.#bootId = fs.bootId();
-    this.#origin = originOf(fs, dirname(path));
+    this.#origin = directoryFingerprint(fs, dirname(path));
     this.#end = end;
   }
 
@@ -96,7 +96,7 @@ export class EndMark {
     const path = `${directory}/${END_MARK}`;
     const file = await fs.openAppend(path);
     const mark = new EndMark(fs, path, file, clusterId, end);
-    await orClose(file, () => {
+    await closeOnError(file, () => {
       mark.#write();
       return mark.sync();
     });
@@ -150,7 +150,7 @@ export class EndMark {
   async #createAgain(): Promise<void> {
     const deleted = this.#file;
     this.#file = await this.#fs.openAppend(this.#path);
-    this.#origin = originOf(this.#fs, dirname(this.#path));
+    this.#origin = directoryFingerprint(this.#fs, dirname(this.#path));
     this.#write();
     await deleted.close();
   }
@@ -158,7 +158,7 @@ export class EndMark {
   /** Returns false if the disk is full. */
   #write(): boolean {
     const { index, term } = this.#end;
-    const fields: MarkFields = {
+    const fields: EndMarkFields = {
       cluster: this.#cluster,
       index,
       term,

@@ -19,10 +19,10 @@
 import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
-import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { corruptFileError, unusableFileError, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
-import { isDamage, type RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 
 /** What the log keeps in memory of a log file. */
 export interface LogFile {
@@ -38,7 +38,7 @@ export interface LogFile {
 /** The unit that a disk writes completely or not at all, in bytes. */
 export const SECTOR_BYTES = 512;
 
-export const MAX_HEADER_BYTES = 1024;
+export const MAX_LOG_HEADER_BYTES = 1024;
 
 const NEWLINE = 0x0a;
 const NUL = 0;
@@ -94,7 +94,7 @@ export function readIntactPart(
   file: Buffer,
   owner: LogOwner,
 ): LogFileContent & { readonly damage: RaftKvError | null } {
-  const bytes = withoutPadding(file);
+  const bytes = stripLogPadding(file);
   const { header, headerEnd } = readOwnHeader(path, bytes, owner);
   const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
@@ -107,12 +107,16 @@ export function readIntactPart(
       offsets.push(offset);
     });
   } catch (error) {
-    if (!isDamage(error)) throw error;
+    if (!isCorruptionError(error)) throw error;
     damage = error;
   }
   const end = offsets.length === 0 ? headerEnd : bytes.indexOf(END, offsets.at(-1)) + 1;
-  if (bytes.length < file.length && lacksOnlyEnd(bytes, end))
-    damage ??= corrupted(path, end, `the end of entry ${header.firstIndex + entries.length} is damaged`);
+  if (bytes.length < file.length && lacksOnlyTerminator(bytes, end))
+    damage ??= corruptFileError(
+      path,
+      end,
+      `the end of entry ${header.firstIndex + entries.length} is damaged`,
+    );
   return {
     damage,
     header,
@@ -127,47 +131,47 @@ export function readIntactPart(
 
 /** Calls `onEntry` for each entry before the first damage, whatever server the log file belongs to. Throws as readLogFile. */
 export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) => void): void {
-  const bytes = withoutPadding(file);
+  const bytes = stripLogPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   readEntries(path, bytes, headerEnd, header, onEntry);
 }
 
-/** Returns whether the first MAX_HEADER_BYTES of a log file begin with a header. */
+/** Returns whether the first MAX_LOG_HEADER_BYTES of a log file begin with a header. */
 export function hasIntactHeader(start: Uint8Array): boolean {
   return firstRecordOf(start) !== null;
 }
 
 /** Returns a log file without the NULs at its end. */
-export function withoutPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
+export function stripLogPadding<Bytes extends Uint8Array>(file: Bytes): Bytes {
   return file.subarray(0, file.findLastIndex((byte) => byte !== NUL) + 1) as Bytes;
 }
 
-interface PlacedHeader {
+interface ParsedHeader {
   readonly header: LogFileHeader;
   readonly headerEnd: number;
 }
 
 /** Reads the header from the first bytes of a log file. Throws as readLogFile. */
-export function readOwnHeader(path: string, bytes: Buffer, owner: LogOwner): PlacedHeader {
+export function readOwnHeader(path: string, bytes: Buffer, owner: LogOwner): ParsedHeader {
   const placed = readHeader(path, bytes);
   const { clusterId, serverId } = placed.header;
   if (clusterId !== owner.clusterId) {
-    throw unusable(path, `belongs to cluster ${clusterId}, not to ${owner.clusterId}`);
+    throw unusableFileError(path, `belongs to cluster ${clusterId}, not to ${owner.clusterId}`);
   }
   if (serverId !== owner.serverId) {
-    throw unusable(path, `belongs to server ${serverId}, not to server ${owner.serverId}`);
+    throw unusableFileError(path, `belongs to server ${serverId}, not to server ${owner.serverId}`);
   }
   return placed;
 }
 
-function readHeader(path: string, bytes: Buffer): PlacedHeader {
+function readHeader(path: string, bytes: Buffer): ParsedHeader {
   const headerEnd = bytes.indexOf(NEWLINE) + 1;
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
-  if (json === null) throw corrupted(path, 0, "the log file's header is damaged");
+  if (json === null) throw corruptFileError(path, 0, "the log file's header is damaged");
   const header: LogFileHeader = JSON.parse(json);
   // A misdirected write can put the first line of a mark or a snapshot here, with a valid checksum.
   if (header.format === undefined || "position" in header)
-    throw corrupted(path, 0, "this is not the header of a log file");
+    throw corruptFileError(path, 0, "this is not the header of a log file");
   if (header.format !== FORMAT) throw wrongFormat(path, header.format, FORMAT);
   return { header, headerEnd };
 }
@@ -189,8 +193,10 @@ function readEntries(
       requireTorn(path, bytes, offset, index);
       break;
     }
-    if (entry.index !== index) throw corrupted(path, offset, `this is entry ${entry.index}, not ${index}`);
-    if (entry.term < term) throw corrupted(path, offset, `the term falls from ${term} to ${entry.term}`);
+    if (entry.index !== index)
+      throw corruptFileError(path, offset, `this is entry ${entry.index}, not ${index}`);
+    if (entry.term < term)
+      throw corruptFileError(path, offset, `the term falls from ${term} to ${entry.term}`);
     onEntry(entry, offset);
     index += 1;
     term = entry.term;
@@ -201,19 +207,24 @@ function readEntries(
 /** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */
 function requireTorn(path: string, bytes: Buffer, offset: number, index: LogIndex): void {
   if (wasSynced(bytes, offset)) {
-    throw corrupted(path, offset, `entry ${index} is damaged, and a later record proves that it was durable`);
+    throw corruptFileError(
+      path,
+      offset,
+      `entry ${index} is damaged, and a later record proves that it was durable`,
+    );
   }
   const end = bytes.indexOf(END, offset);
   const next = end === -1 ? bytes.length : end + 1;
   if (holdsUnwrittenSector(bytes, offset, next)) return;
-  if (end !== -1) throw corrupted(path, offset, `entry ${index} is complete, but its checksum is wrong`);
+  if (end !== -1)
+    throw corruptFileError(path, offset, `entry ${index} is complete, but its checksum is wrong`);
   if (decodeLogRecord(bytes, offset, next - 1) !== null) {
-    throw corrupted(path, offset, `the end of entry ${index} is damaged`);
+    throw corruptFileError(path, offset, `the end of entry ${index} is damaged`);
   }
 }
 
 /** Returns whether the record at `offset` is whole but for its END, in the middle of a sector. No write is torn there. */
-function lacksOnlyEnd(bytes: Buffer, offset: number): boolean {
+function lacksOnlyTerminator(bytes: Buffer, offset: number): boolean {
   return bytes.length % SECTOR_BYTES !== 0 && decodeLogRecord(bytes, offset, bytes.length) !== null;
 }
 

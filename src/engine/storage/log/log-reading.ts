@@ -1,14 +1,14 @@
 /** Reads log files in slices, and checks each record. It serves followers, the backup agent, the scrubber and a start. */
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { EntryLimits, FetchedEntries } from "../../raft/batch.ts";
 import { TermRuns } from "../../raft/term-runs.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
 import {
-  MAX_HEADER_BYTES,
+  MAX_LOG_HEADER_BYTES,
   readOwnHeader,
-  withoutPadding,
+  stripLogPadding,
   type LogFile,
   type LogFileContent,
   type LogOwner,
@@ -58,7 +58,7 @@ export function scanIntactFile(
   keeps: (entry: Entry) => boolean,
 ): Promise<LogFileContent | null> {
   return withFile(fs, path, (file) => scan(file, path, owner, keeps)).catch((error: unknown) => {
-    if (isDamage(error)) return null;
+    if (isCorruptionError(error)) return null;
     throw error;
   });
 }
@@ -69,7 +69,7 @@ async function scan(
   owner: LogOwner,
   keeps: (entry: Entry) => boolean,
 ): Promise<LogFileContent | null> {
-  const { header, headerEnd } = readOwnHeader(path, await readBuffer(file, 0, MAX_HEADER_BYTES), owner);
+  const { header, headerEnd } = readOwnHeader(path, await readBuffer(file, 0, MAX_LOG_HEADER_BYTES), owner);
   const terms = new TermRuns({ index: header.firstIndex - 1, term: header.previousTerm });
   const entries: Entry[] = [];
   const offsets: number[] = [];
@@ -88,7 +88,7 @@ async function scan(
     const rest = bytes.subarray(decodedBytes);
     if (rest.includes(END)) return null;
     if (bytes.length < sliceBytes) {
-      if (withoutPadding(rest).length > 0) return null;
+      if (stripLogPadding(rest).length > 0) return null;
       return { header, entries, terms, offsets, end, tornBytes: 0, paddingBytes: rest.length };
     }
     // A slice that is hardly longer than a record would read most bytes twice.

@@ -24,23 +24,23 @@ import { ESCAPE, vectorEscape } from "./vector-escape.ts";
 /** The last byte of a record. */
 export const END = 0xff;
 const NUL = 0;
-const CHANGED_BIT = 0x20;
+const ESCAPE_XOR_MASK = 0x20;
 
 const CHECKSUM_BYTES = 4;
 /** Zeros stand in for the checksum while it is computed. */
 const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
 const ONLY_END = Buffer.of(END);
 
-const FIRST_BYTES = 16 * 1024;
+const INITIAL_BUFFER_BYTES = 16 * 1024;
 /** A buffer above this size is not reused. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
-const KEPT_BYTES = 4 * 1024 * 1024;
+const MAX_REUSED_BUFFER_BYTES = 4 * 1024 * 1024;
 
 /** A command above this size is escaped straight from its own buffer, which saves a copy. */
 const SHORT_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 
 /** Caches the DataView of the most recently used buffer. */
-class LastView {
+class DataViewCache {
   #bytes: Buffer | null = null;
   #view = new DataView<ArrayBufferLike>(new ArrayBuffer(0));
 
@@ -52,11 +52,11 @@ class LastView {
 }
 
 const writer = new MessageWriter();
-const sourceView = new LastView();
+const sourceView = new DataViewCache();
 
 const SHARED_BYTES = 16 * 1024;
 /** Short records are decoded into this buffer, from `sharedSize` on. */
-let shared = Buffer.alloc(0);
+let sharedBuffer = Buffer.alloc(0);
 let sharedSize = 0;
 
 export interface LogRecord {
@@ -67,8 +67,8 @@ export interface LogRecord {
 
 /** Encodes records one after the other into one buffer, so that a single write appends them all. */
 export class LogRecords {
-  #bytes = Buffer.allocUnsafe(FIRST_BYTES);
-  readonly #view = new LastView();
+  #bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
+  readonly #view = new DataViewCache();
   #size = 0;
 
   /** The size of the encoded records, in bytes. */
@@ -82,7 +82,7 @@ export class LogRecords {
   }
 
   clear(): void {
-    if (this.#bytes.length > KEPT_BYTES) this.#bytes = Buffer.allocUnsafe(FIRST_BYTES);
+    if (this.#bytes.length > MAX_REUSED_BUFFER_BYTES) this.#bytes = Buffer.allocUnsafe(INITIAL_BUFFER_BYTES);
     this.#size = 0;
   }
 
@@ -133,7 +133,7 @@ export class LogRecords {
         const byte = record[at] ?? 0;
         const isSpecial = byte === NUL || byte >= ESCAPE;
         if (isSpecial) bytes[size++] = ESCAPE;
-        bytes[size++] = isSpecial ? byte ^ CHANGED_BIT : byte;
+        bytes[size++] = isSpecial ? byte ^ ESCAPE_XOR_MASK : byte;
       }
     }
     this.#size = size;
@@ -163,11 +163,11 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
 
 /** Unescapes a short record into a shared buffer, because an allocation costs more than the decoding. */
 function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
-  if (sharedSize + end - start > shared.length)
-    [shared, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
+  if (sharedSize + end - start > sharedBuffer.length)
+    [sharedBuffer, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
   const first = sharedSize;
-  sharedSize = unescapeBytes(bytes, start, end, shared, first);
-  return shared.subarray(first, sharedSize);
+  sharedSize = unescapeBytes(bytes, start, end, sharedBuffer, first);
+  return sharedBuffer.subarray(first, sharedSize);
 }
 
 function unescaped(stored: Buffer): Buffer {
@@ -186,7 +186,7 @@ function unescapeBytes(bytes: Buffer, start: number, end: number, target: Buffer
   let size = first;
   for (let at = start; at < end; at++) {
     const byte = bytes[at] as number;
-    target[size++] = byte === ESCAPE ? (++at < end ? (bytes[at] as number) : 0) ^ CHANGED_BIT : byte;
+    target[size++] = byte === ESCAPE ? (++at < end ? (bytes[at] as number) : 0) ^ ESCAPE_XOR_MASK : byte;
   }
   return size;
 }

@@ -2,35 +2,35 @@
  * Verifies every value of a member's checkpoint before other copies are deleted (rule P15). File checksums are not
  * enough, because a segment may have been written with an already damaged value (rule G11).
  */
-import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
-import type { FileSum, SegmentInfo } from "../../kv/store/value-segment.ts";
+import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
+import type { SizeAndChecksum, SegmentInfo } from "../../kv/store/value-segment.ts";
 import { valueFileName } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../state-file.ts";
-import { SumCheck } from "../values/segment-reading.ts";
-import { chunksOf, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
+import { ChecksumVerifier } from "../values/segment-reading.ts";
+import { readSourceChunks, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import { keyRecordsOf } from "./key-records.ts";
 
 /**
  * Resolves to the damaged values of the first segment that has any; empty if the checkpoint is intact. Rejects with RaftKvError for other
- * damage, and if a running member has replaced a file meanwhile. `proven` gets the intact segments, which the next attempt skips.
+ * damage, and if a running member has replaced a file meanwhile. `verifiedSegments` gets the intact segments, which the next attempt skips.
  */
 export async function damagedValuesOf(
   source: FileSource,
-  proven: Set<string> = new Set(),
-): Promise<readonly ValueName[]> {
+  verifiedSegments: Set<string> = new Set(),
+): Promise<readonly ValueIdentity[]> {
   const { snapshot, segments: numbers = [] } = decodeStateFile(
     STATE_FILE,
     await readFrom(source, STATE_FILE),
   );
   if (snapshot === null) return [];
-  const { segmentList } = await loadSnapshot(snapshot, chunksOf(source, snapshot));
+  const { segmentList } = await loadSnapshot(snapshot, readSourceChunks(source, snapshot));
   for (const [at, info] of (segmentList?.segments ?? []).entries()) {
     const number = numbers[at] ?? 0;
     const id = `${number} ${info.keys.checksum} ${info.values.checksum}`;
-    const damaged = proven.has(id) ? [] : await checkSegment(source, number, info);
+    const damaged = verifiedSegments.has(id) ? [] : await checkSegment(source, number, info);
     if (damaged.length > 0) return damaged;
-    proven.add(id);
+    verifiedSegments.add(id);
   }
   return [];
 }
@@ -39,9 +39,9 @@ async function checkSegment(
   source: FileSource,
   number: number,
   info: SegmentInfo,
-): Promise<readonly ValueName[]> {
-  const values = chunksOf(source, valueFileName(number, "values"));
-  const damaged: ValueName[] = [];
+): Promise<readonly ValueIdentity[]> {
+  const values = readSourceChunks(source, valueFileName(number, "values"));
+  const damaged: ValueIdentity[] = [];
   let [unchecked, record] = [Buffer.alloc(0), 0];
   for await (const records of keyRecordsOf(checkedChunks(source, valueFileName(number, "keys"), info.keys))) {
     for (const name of records) {
@@ -51,7 +51,7 @@ async function checkSegment(
         unchecked = Buffer.concat([unchecked, next.value]);
       }
       const isDead = ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
-      if (!isDead && !isCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
+      if (!isDead && !isIntactCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
       [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
     }
   }
@@ -59,8 +59,12 @@ async function checkSegment(
 }
 
 /** Yields a file's chunks. Throws if its size or checksum differs from `sum`. */
-async function* checkedChunks(source: FileSource, name: string, sum: FileSum): AsyncGenerator<Uint8Array> {
-  for (const check = new SumCheck(name, sum); check.missingBytes > 0;) {
+async function* checkedChunks(
+  source: FileSource,
+  name: string,
+  sum: SizeAndChecksum,
+): AsyncGenerator<Uint8Array> {
+  for (const check = new ChecksumVerifier(name, sum); check.missingBytes > 0;) {
     const chunk = (await source(name, check.size)).subarray(0, check.missingBytes);
     check.add(chunk);
     yield chunk;

@@ -1,5 +1,5 @@
 /** Distinguishes damage, which a rebuild repairs, from other reasons to refuse a member's files at startup (rules P4, P10). */
-import { isDamage, RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -17,7 +17,7 @@ import {
 } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { decodeStateFile, encodeStateFile } from "../state-file.ts";
-import { outcomeOf } from "../read-outcome.ts";
+import { tryRead } from "../read-outcome.ts";
 import { refusedFile } from "../refusal.ts";
 import { removeFile } from "../fs/removal.ts";
 
@@ -45,7 +45,7 @@ export class RetiredFilesError extends RaftKvError {
   }
 }
 
-export interface Damage {
+export interface StorageDamage {
   /** Why a start refuses the files. */
   readonly error: RaftKvError;
   /** The path of the first damaged file. */
@@ -53,12 +53,16 @@ export interface Damage {
 }
 
 /** Reads all files that a start reads. Resolves to null if they are intact, or are refused for another reason than damage. */
-export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberId): Promise<Damage | null> {
+export async function findDamage(
+  fs: FileSystem,
+  files: ServerFiles,
+  id: MemberId,
+): Promise<StorageDamage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
   // Values are verified only if the member has stopped for a damaged one. Otherwise it repairs them while it runs.
   const isMarked = isMarkedDamaged(fs, files);
-  const found = await outcomeOf(async () =>
+  const found = await tryRead(async () =>
     closeSegments(
       (await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked, () => false)).segments,
     ),
@@ -112,7 +116,7 @@ export async function hasDamagedState(
     decodeStateFile(stateFile, bytes);
     return false;
   } catch (error) {
-    return isDamage(error) || correctedStateFile(bytes) !== null;
+    return isCorruptionError(error) || correctedStateFile(bytes) !== null;
   }
 }
 

@@ -5,7 +5,12 @@
  */
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
-import { damagedCopyName, damagedCopyNumber, type CopySeries, type ServerFiles } from "../server-files.ts";
+import {
+  damagedCopyName,
+  damagedCopyNumber,
+  type DamagedCopyPrefix,
+  type ServerFiles,
+} from "../server-files.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { removeFile } from "../fs/removal.ts";
 
@@ -46,11 +51,15 @@ export async function keepDamagedFile(
  * Saves a copy of a running member's damaged file, if possible. Not synced, because a failed sync would have to stop
  * the member.
  */
-export async function keepWhileRunning(fs: FileSystem, directory: string, path: string): Promise<void> {
+export async function saveDamagedCopyUnsynced(
+  fs: FileSystem,
+  directory: string,
+  path: string,
+): Promise<void> {
   await writeCopy(fs, directory, await readDamagedFile(fs, path), "damaged-running").catch(nullIfExpected);
 }
 
-async function lastNumber(fs: FileSystem, directory: string, series: CopySeries): Promise<number> {
+async function lastNumber(fs: FileSystem, directory: string, series: DamagedCopyPrefix): Promise<number> {
   const names = (await fs.listDirectory(directory)) ?? [];
   return Math.max(0, ...names.map((name) => damagedCopyNumber(name, series) ?? 0));
 }
@@ -59,7 +68,7 @@ async function writeCopy(
   fs: FileSystem,
   directory: string,
   { name, bytes }: DamagedFile,
-  series: CopySeries,
+  series: DamagedCopyPrefix,
 ): Promise<string> {
   const number = (await lastNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {

@@ -49,15 +49,15 @@ export async function readLatestState(source: FileSource): Promise<ServerState |
 
 /** Resolves to null if the file is missing or damaged. */
 export async function readState(source: FileSource, name: string): Promise<ServerState | null> {
-  return stateOrNull(name, await wholeFile(source, name));
+  return stateOrNull(name, await readWholeFile(source, name));
 }
 
-export async function wholeFile(source: FileSource, name: string): Promise<Buffer> {
-  return Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
+export async function readWholeFile(source: FileSource, name: string): Promise<Buffer> {
+  return Buffer.concat(await Array.fromAsync(readSourceChunks(source, name)));
 }
 
 /** Yields a whole file. Throws as `source`. */
-export async function* chunksOf(source: FileSource, name: string): AsyncGenerator<Uint8Array> {
+export async function* readSourceChunks(source: FileSource, name: string): AsyncGenerator<Uint8Array> {
   for (let offset = 0; ; offset += CHUNK_BYTES) {
     const chunk = await source(name, offset);
     yield chunk;

@@ -1,17 +1,19 @@
-import type { ValueName } from "../../kv/damaged-values.ts";
+import type { ValueIdentity } from "../../kv/damaged-values.ts";
 import { readRecordHead, RECORD_HEAD_BYTES, type RecordHead } from "../../kv/store/value-segment.ts";
 
-export interface KeyRecord extends ValueName {
+export interface SegmentKeyRecord extends ValueIdentity {
   /** Where the value begins in the values file. */
   readonly offset: number;
 }
 
 /** Yields the records of a keys file, one batch per chunk. They are not verified, and are garbage after a damaged one. */
-export async function* keyRecordsOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly KeyRecord[]> {
+export async function* keyRecordsOf(
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<readonly SegmentKeyRecord[]> {
   let [rest, offset] = [Buffer.alloc(0), 0];
   for await (const chunk of chunks) {
     const bytes = Buffer.concat([rest, chunk]);
-    const records: KeyRecord[] = [];
+    const records: SegmentKeyRecord[] = [];
     let at = 0;
     while (at + RECORD_HEAD_BYTES <= bytes.length) {
       const { modRevision, valueLength, valueChecksum, keyLength } = readRecordHead(bytes, at);

@@ -9,44 +9,45 @@
  * checksum is tested at offset 4100.
  */
 import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
-import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
+import { isIntactCopy, type ValueIdentity } from "../../kv/damaged-values.ts";
 import type { ReadFile } from "../fs/file-system.ts";
 import { plausibleHeadsOf } from "./key-records.ts";
 
 /** How many neighbours on each side of a value serve as anchors. The nearest one may be damaged too. */
 const NEIGHBOURS = 2;
 /** These two limits bound the offsets tried per value and file, and so the chance of a false match. */
-const MAX_LANDMARKS = 16;
+const MAX_ANCHORS = 16;
 const MAX_OCCURRENCES = 8;
 /** Up to this length, different values have different checksums. */
-const UNIQUE_BYTES = 4;
+const MAX_COLLISION_FREE_BYTES = 4;
 /** Scanning a chunk blocks the event loop for about a millisecond. */
 const CHUNK_BYTES = 256 * 1024;
 const FILTER_MASK = 0xffff;
 
-type ValueSum = Pick<ValueName, "valueLength" | "valueChecksum">;
+type ValueSum = Pick<ValueIdentity, "valueLength" | "valueChecksum">;
 
-interface Landmark extends ValueSum {
-  readonly wanted: ValueName;
+interface Anchor extends ValueSum {
+  readonly wanted: ValueIdentity;
   /** The offset of the wanted value relative to the anchor's start, in bytes. */
   readonly distance: number;
 }
 
-export class LandmarkSearch {
+export class AnchorSearch {
   /** The values found so far, by length and checksum. */
   readonly #found = new Map<string, Uint8Array>();
-  readonly #byChecksum: ReadonlyMap<number, readonly ValueName[]>;
-  readonly #landmarks: ReadonlyMap<ValueName, Map<string, Landmark>>;
+  readonly #byChecksum: ReadonlyMap<number, readonly ValueIdentity[]>;
+  readonly #anchors: ReadonlyMap<ValueIdentity, Map<string, Anchor>>;
 
-  constructor(allNames: readonly ValueName[]) {
+  constructor(allNames: readonly ValueIdentity[]) {
     // Equal values are sought once. Otherwise each of their records would be compared with each of their names.
     const names = [...new Map(allNames.map((name) => [sumOf(name), name])).values()];
     this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
-    this.#landmarks = new Map(names.map((name) => [name, new Map()]));
-    for (const name of names) if (name.valueLength <= UNIQUE_BYTES) this.#addLandmark(name, name, 0);
+    this.#anchors = new Map(names.map((name) => [name, new Map()]));
+    for (const name of names)
+      if (name.valueLength <= MAX_COLLISION_FREE_BYTES) this.#addAnchor(name, name, 0);
   }
 
-  copyOf(name: ValueName): Uint8Array | null {
+  copyOf(name: ValueIdentity): Uint8Array | null {
     return this.#found.get(sumOf(name)) ?? null;
   }
 
@@ -59,8 +60,8 @@ export class LandmarkSearch {
         let distance = 0;
         for (const earlier of recent) {
           distance += earlier.valueLength;
-          this.#addLandmark(head, earlier, distance);
-          this.#addLandmark(earlier, head, -distance);
+          this.#addAnchor(head, earlier, distance);
+          this.#addAnchor(earlier, head, -distance);
         }
         if (recent.unshift(head) > NEIGHBOURS) recent.pop();
       }
@@ -68,18 +69,18 @@ export class LandmarkSearch {
   }
 
   /**
-   * Searches a values file, with at most one scan per anchor length. Skips the anchors in `fruitless`, and adds to it
+   * Searches a values file, with at most one scan per anchor length. Skips the anchors in `failedAnchors`, and adds to it
    * those that locate nothing in this file.
    */
-  async searchValues(file: ReadFile, fruitless: Set<string>): Promise<void> {
-    const all = [...this.#landmarks.values()].flatMap((landmarks) => landmarks.values().toArray());
+  async searchValues(file: ReadFile, failedAnchors: Set<string>): Promise<void> {
+    const all = [...this.#anchors.values()].flatMap((anchors) => anchors.values().toArray());
     const bySum = Map.groupBy(all, sumOf);
-    for (const name of this.#landmarks.keys())
+    for (const name of this.#anchors.keys())
       for (const offset of [0, file.size - name.valueLength])
         await this.#tryOffset(file, name, offset, bySum);
-    for (const [length, landmarks] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
-      const needed = landmarks.filter(
-        (each) => this.copyOf(each.wanted) === null && !fruitless.has(idOf(each)),
+    for (const [length, anchors] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
+      const needed = anchors.filter(
+        (each) => this.copyOf(each.wanted) === null && !failedAnchors.has(idOf(each)),
       );
       if (needed.length === 0 || length > file.size) continue;
       const offsets = await offsetsOf(
@@ -90,15 +91,15 @@ export class LandmarkSearch {
       for (const { wanted, valueChecksum, distance } of needed)
         for (const offset of offsets.get(valueChecksum) ?? [])
           await this.#tryOffset(file, wanted, offset + distance, bySum);
-      for (const each of needed) if (this.copyOf(each.wanted) === null) fruitless.add(idOf(each));
+      for (const each of needed) if (this.copyOf(each.wanted) === null) failedAnchors.add(idOf(each));
     }
   }
 
-  #addLandmark(value: ValueSum, { valueLength, valueChecksum }: ValueSum, distance: number): void {
+  #addAnchor(value: ValueSum, { valueLength, valueChecksum }: ValueSum, distance: number): void {
     for (const wanted of this.#byChecksum.get(value.valueChecksum) ?? []) {
-      const landmarks = this.#landmarks.get(wanted);
-      if (landmarks !== undefined && landmarks.size < MAX_LANDMARKS)
-        landmarks.set(`${valueLength} ${valueChecksum} ${distance}`, {
+      const anchors = this.#anchors.get(wanted);
+      if (anchors !== undefined && anchors.size < MAX_ANCHORS)
+        anchors.set(`${valueLength} ${valueChecksum} ${distance}`, {
           wanted,
           valueLength,
           valueChecksum,
@@ -110,15 +111,15 @@ export class LandmarkSearch {
   /** Tests whether a value is at an offset. If so, tests its wanted neighbours too, which saves a scan. */
   async #tryOffset(
     file: ReadFile,
-    first: ValueName,
+    first: ValueIdentity,
     firstOffset: number,
-    bySum: ReadonlyMap<string, readonly Landmark[]>,
+    bySum: ReadonlyMap<string, readonly Anchor[]>,
   ): Promise<void> {
     const candidates = [{ name: first, offset: firstOffset }];
     for (const { name, offset } of candidates) {
       if (this.copyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
       const bytes = await file.read(offset, name.valueLength);
-      if (!isCopy(name, bytes)) continue;
+      if (!isIntactCopy(name, bytes)) continue;
       this.#found.set(sumOf(name), bytes);
       for (const { wanted, distance } of bySum.get(sumOf(name)) ?? [])
         candidates.push({ name: wanted, offset: offset + distance });
@@ -130,8 +131,8 @@ function sumOf({ valueLength, valueChecksum }: ValueSum): string {
   return `${valueLength} ${valueChecksum}`;
 }
 
-function idOf(landmark: Landmark): string {
-  return `${sumOf(landmark)} ${landmark.distance} ${sumOf(landmark.wanted)}`;
+function idOf(anchor: Anchor): string {
+  return `${sumOf(anchor)} ${anchor.distance} ${sumOf(anchor.wanted)}`;
 }
 
 /** Resolves to the first offsets at which `length` bytes have each of the checksums. */

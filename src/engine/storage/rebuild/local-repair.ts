@@ -7,7 +7,7 @@ import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
-import { outcomeOf } from "../read-outcome.ts";
+import { tryRead } from "../read-outcome.ts";
 import { latestConfiguration, readWithoutSegments, type ServerContent } from "../recovery/server-recovery.ts";
 import { STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
@@ -17,7 +17,7 @@ import type { MemberId } from "../../raft/entry.ts";
 /** Replaces the state file of the only voter with its copy, if that fits the other files. Any other member may have voted since. */
 export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
   const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY}` };
-  const found = await outcomeOf(() => readWithoutSegments(fs, copy));
+  const found = await tryRead(() => readWithoutSegments(fs, copy));
   if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostEnd !== null) return false;
   const bytes = encodeStateFile(found.value.state);
   if (
@@ -34,22 +34,22 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
  * The file keeps its name, so an intact copy can be put back. This needs a known end and at least three voters: with
  * fewer, no leader might ever be elected.
  *
- * `isVouchedFor` means that the other member of a cluster of two is a voter with intact files. That peer has every
+ * `hasIntactPeer` means that the other member of a cluster of two is a voter with intact files. That peer has every
  * committed entry, and every leader needs its vote, so this member need not abstain. That does not hold if this log
  * names more voters, which can commit without the peer.
  */
 export async function cutLostEnd(
   fs: FileSystem,
   files: ServerFiles,
-  isVouchedFor: boolean = false,
+  hasIntactPeer: boolean = false,
 ): Promise<boolean> {
-  const found = await outcomeOf(() => readWithoutSegments(fs, files));
+  const found = await tryRead(() => readWithoutSegments(fs, files));
   if (found.kind !== "intact") return false;
   const { state, log } = found.value;
   if (log.lostEnd?.canBeCut !== true) return false;
   const { acknowledged } = log.lostEnd;
   const isSmall = votersIn(found.value).length < 3;
-  if (!(isVouchedFor && isSmall) && (acknowledged === null || endsBefore(log.last, acknowledged))) {
+  if (!(hasIntactPeer && isSmall) && (acknowledged === null || endsBefore(log.last, acknowledged))) {
     if (acknowledged === null || isSmall) return false;
     const hardState = hardStateAfterLostEnd(state.hardState, acknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));

@@ -4,7 +4,7 @@ import { logFileName, STATE_COPY } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
-import { readState, STATE_FILE, wholeFile, type FileSource } from "./file-source.ts";
+import { readState, STATE_FILE, readWholeFile, type FileSource } from "./file-source.ts";
 import { readFragment } from "./log-fragment.ts";
 
 /** Resolves to the last readable entry; null if nothing names the files of the log. Rejects as `source`. */
@@ -13,31 +13,31 @@ export async function readLogEnd(source: FileSource): Promise<SnapshotPosition |
   // Read both the state file and its copy, because either may be damaged or outdated.
   for (const name of [STATE_FILE, STATE_COPY]) {
     const state = await readState(source, name).catch(nullIfExpected);
-    if (state !== null) end = later(end ?? ORIGIN, await endOfNamed(source, state));
+    if (state !== null) end = laterPosition(end ?? ORIGIN, await lastPositionInFiles(source, state));
   }
   // Follow log files that were created after both state files were written.
   while (end !== null) {
-    const next = await endOfNamed(source, { snapshot: null, log: [logFileName(end.index + 1)] });
+    const next = await lastPositionInFiles(source, { snapshot: null, log: [logFileName(end.index + 1)] });
     if (!endsBefore(end, next)) break;
     end = next;
   }
   return end;
 }
 
-async function endOfNamed(
+async function lastPositionInFiles(
   source: FileSource,
   { snapshot, log }: Pick<ServerState, "snapshot" | "log">,
 ): Promise<SnapshotPosition> {
   const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
   const { position = ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
   for (const name of log.toReversed()) {
-    const { lastIndex: index, terms } = readFragment(name, await wholeFile(source, name));
+    const { lastIndex: index, terms } = readFragment(name, await readWholeFile(source, name));
     const term = terms.get(index);
-    if (term !== undefined) return later(position, { index, term });
+    if (term !== undefined) return laterPosition(position, { index, term });
   }
   return position;
 }
 
-function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
   return endsBefore(a, b) ? b : a;
 }

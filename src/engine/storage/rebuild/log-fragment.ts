@@ -7,11 +7,11 @@
  *
  * For example, entry 41 is damaged here, and entry 42 has term 7. A peer's entry 41 is accepted if it has term 7, or if
  * its file also has entry 42 of term 7. A misdirected write can put intact records of replaced entries into a file.
- * `withoutStrays` keeps them out of that proof.
+ * `withoutMisplacedEntries` keeps them out of that proof.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { withoutPadding } from "../log/log-file.ts";
+import { stripLogPadding } from "../log/log-file.ts";
 import { decodeLogRecord, END } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
@@ -42,7 +42,7 @@ export interface LogSuffix {
 
 /** Decodes the readable records of a log file, skipping damage. The first index is taken from the file's `name`. */
 export function readFragment(name: string, file: Buffer): LogFragment {
-  const bytes = withoutPadding(file);
+  const bytes = stripLogPadding(file);
   const lastIndex = Number(name.replaceAll(/\D/g, "")) - 1;
   const fragment: LogFragment = {
     entries: new Map(),
@@ -81,7 +81,7 @@ function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
 }
 
 /** Takes the files of one log, in order. Leaves out the mixed ones, and the entries that belong into a later file. */
-export function withoutStrays(log: readonly LogFragment[]): readonly KnownEntries[] {
+export function withoutMisplacedEntries(log: readonly LogFragment[]): readonly KnownEntries[] {
   return log.flatMap(({ entries, terms, isMixed }, at) => {
     const end = log[at + 1]?.firstIndex ?? Infinity;
     const within = <Value>(all: Map<LogIndex, Value>): Map<LogIndex, Value> =>
@@ -96,7 +96,7 @@ export function hasIntactEnd({ terms, hasDamagedEnd, lastIndex }: LogFragment): 
 }
 
 /** Returns as much of the log that ends at `lastIndex` as the fragments prove. */
-export function provenSuffix(
+export function reconstructLogSuffix(
   lastIndex: LogIndex,
   own: readonly KnownEntries[],
   others: readonly KnownEntries[],

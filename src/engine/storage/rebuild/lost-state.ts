@@ -5,8 +5,8 @@
 import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";
-import { assemblies } from "../copies/assembly.ts";
-import { adoptAssembly } from "../copies/copied-files.ts";
+import { recoveryCandidates } from "../copies/assembly.ts";
+import { adoptCandidate } from "../copies/copied-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readEndMark } from "../log/end-mark.ts";
@@ -37,11 +37,11 @@ export async function replaceLostState(
   if (synced === null) return false;
   const ownTerm = Math.max(copy.hardState.currentTerm, synced.term) + SKIPPED_TERMS;
   const hardState = hardStateAfterLostVotes(copy.hardState, Math.max(ownTerm, highestTerm), serverId);
-  for await (const found of assemblies(fs, directory, copy)) {
+  for await (const found of recoveryCandidates(fs, directory, copy)) {
     const next = logFileName(found.last.index + 1);
     const lacksFile = copy.log.some((name) => name >= next && !found.state.log.includes(name));
     if (endsBefore(found.last, synced) || found.hasHole || found.gapAt < Infinity || lacksFile) continue;
-    await adoptAssembly(fs, files, found, hardState);
+    await adoptCandidate(fs, files, found, hardState);
     return true;
   }
   // Other files are damaged, too. The mark stays, and tells the next repair how long the log must be.

@@ -20,7 +20,7 @@ import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { encodeLogFileHeader } from "../log/log-file.ts";
 import { LogRecords } from "../log/log-record.ts";
-import { raisedAtAfter, raisedTo } from "../raised-format.ts";
+import { versionRaisesAfter, withVersionRaise } from "../raised-format.ts";
 import {
   isValueFile,
   logFileName,
@@ -38,22 +38,22 @@ import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
 import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import {
-  provenSuffix,
+  reconstructLogSuffix,
   readFragment,
-  withoutStrays,
+  withoutMisplacedEntries,
   type KnownEntries,
   type LogFragment,
   type LogSuffix,
 } from "./log-fragment.ts";
 import { lastIndexBeforeDamage, type RecoverableState } from "./recoverable-state.ts";
-import { hasSum, intactCopy } from "./segment-copy.ts";
-import { mendedSnapshots } from "./snapshot-copy.ts";
+import { matchesFileSum, intactCopy } from "./segment-copy.ts";
+import { snapshotRepairCandidates } from "./snapshot-copy.ts";
 import { beginSetAside, setAside } from "./set-aside.ts";
-import { unnamedFiles } from "../recovery/left-overs.ts";
+import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { removeFile, renameOver } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
-import type { Identity } from "../identity.ts";
+import type { ServerIdentity } from "../identity.ts";
 
 /** A member whose state file, or the copy of it, could be read. */
 interface Donor {
@@ -61,7 +61,7 @@ interface Donor {
   readonly state: ServerState;
 }
 
-interface Rebuild {
+interface RebuildContext {
   readonly fs: FileSystem;
   readonly files: ServerFiles;
   readonly own: Donor;
@@ -92,11 +92,14 @@ export async function rebuildFiles(
     ),
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
-  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flatMap(withoutStrays);
+  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flatMap(withoutMisplacedEntries);
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
-  const anchors = [...anchorAt(snapshotPosition), ...anchorAt(synced?.isExact === true ? synced : null)];
-  const suffix = provenSuffix(lastIndex, [...withoutStrays(log), ...anchors], fragments);
+  const anchors = [
+    ...positionAsFragment(snapshotPosition),
+    ...positionAsFragment(synced?.isExact === true ? synced : null),
+  ];
+  const suffix = reconstructLogSuffix(lastIndex, [...withoutMisplacedEntries(log), ...anchors], fragments);
   // A member that has stopped for a damaged value would hit it again, so it first looks for a state without that
   // damage.
   const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
@@ -105,17 +108,17 @@ export async function rebuildFiles(
   if (donors.length === 1) return false;
   const lenient = { ...rebuild, keepsDamage: true };
   if (!rebuild.keepsDamage && (await rebuildFrom(lenient, own, await snapshotOf(own), suffix))) return true;
-  return rebuildFromMended(lenient, suffix);
+  return rebuildFromRepairedSnapshot(lenient, suffix);
 }
 
 /** Sets a member's files aside, and writes the empty state with which it rejoins its cluster. */
-export async function emptyFiles(
+export async function resetFilesForRejoin(
   fs: FileSystem,
   files: ServerFiles,
-  identity: Identity,
+  identity: ServerIdentity,
   hardState: HardState,
 ): Promise<void> {
-  const raisedAt = raisedTo(identity.firstVersion ?? FIRST_VERSION, 0);
+  const raisedAt = withVersionRaise(identity.firstVersion ?? FIRST_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
   await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
   await beginSetAside(fs, files, state);
@@ -123,7 +126,7 @@ export async function emptyFiles(
   await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
   await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
-  await setAside(fs, files, await unnamedFiles(fs, files, state));
+  await setAside(fs, files, await unreferencedFiles(fs, files, state));
 }
 
 async function donorOf(source: FileSource, name: string, { identity }: ServerState): Promise<Donor | null> {
@@ -147,7 +150,7 @@ async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragme
 }
 
 /** Returns a fragment with only a position. The snapshot and the end mark each give a term, even if no log file has the entry. */
-function anchorAt(position: SnapshotPosition | null): readonly KnownEntries[] {
+function positionAsFragment(position: SnapshotPosition | null): readonly KnownEntries[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
   return [{ entries: new Map(), terms }];
@@ -162,7 +165,7 @@ async function snapshotOf({ source, state }: Donor): Promise<Buffer | null> {
 }
 
 /** Tries the rebuild with snapshots that are spliced together from damaged copies. */
-async function rebuildFromMended(rebuild: Rebuild, suffix: LogSuffix): Promise<boolean> {
+async function rebuildFromRepairedSnapshot(rebuild: RebuildContext, suffix: LogSuffix): Promise<boolean> {
   for (const donor of rebuild.donors) {
     const bytes = await snapshotOf(donor);
     if (bytes === null || (await loadSnapshot("", chunkOf(bytes)).catch(nullIfExpected)) !== null) continue;
@@ -170,7 +173,7 @@ async function rebuildFromMended(rebuild: Rebuild, suffix: LogSuffix): Promise<b
     const copies = (await Promise.all(alike.map(snapshotOf))).filter((copy) => copy !== null);
     // Clone the donor, so that the repaired snapshot counts as a peer's: it is not on this disk, and may list other
     // segments.
-    for (const mended of mendedSnapshots(bytes, copies))
+    for (const mended of snapshotRepairCandidates(bytes, copies))
       if (await rebuildFrom(rebuild, { ...donor }, mended, suffix)) return true;
   }
   return false;
@@ -178,7 +181,7 @@ async function rebuildFromMended(rebuild: Rebuild, suffix: LogSuffix): Promise<b
 
 /** Rebuilds the files from `bytes`, the donor's snapshot (steps 2 to 4 above). Resolves to whether that was possible. */
 async function rebuildFrom(
-  rebuild: Rebuild,
+  rebuild: RebuildContext,
   donor: Donor,
   bytes: Buffer | null,
   suffix: LogSuffix,
@@ -195,11 +198,11 @@ async function rebuildFrom(
   let { snapshot } = own.state;
   if (donor !== own) {
     snapshot = bytes === null ? null : snapshotName(position.index, snapshot);
-    if (bytes !== null && snapshot !== null) await writeWhole(rebuild, snapshot, bytes);
+    if (bytes !== null && snapshot !== null) await writeAtomically(rebuild, snapshot, bytes);
   }
   const log = await writeLog(rebuild, position, entries);
   const version = content?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
-  const raisedAt = raisedAtAfter(raisedTo(version, position.index), entries);
+  const raisedAt = versionRaisesAfter(withVersionRaise(version, position.index), entries);
   // The donor's term is at least that of the leader which has committed its snapshot.
   const { currentTerm } = donor.state.hardState;
   const kept = own.state.hardState;
@@ -225,7 +228,7 @@ function entriesAfter({ index, term }: SnapshotPosition, suffix: LogSuffix): rea
 
 /** Resolves to the numbers of intact files for the segments of a checkpoint; null if no member can supply one. */
 async function gatherSegments(
-  rebuild: Rebuild,
+  rebuild: RebuildContext,
   donor: Donor,
   { segmentList }: SnapshotContent,
 ): Promise<readonly number[] | null> {
@@ -239,7 +242,7 @@ async function gatherSegments(
     for (const [at, info] of (segmentList?.segments ?? []).entries()) {
       const damaged: SegmentPart[] = [];
       for (const part of SEGMENT_PARTS)
-        if (!hasSum(await readPart(own, at, info, part), info[part])) damaged.push(part);
+        if (!matchesFileSum(await readPart(own, at, info, part), info[part])) damaged.push(part);
       const staysInPlace = donor === own || damaged.length === 0;
       const number = (staysInPlace ? own.state.segments?.[at] : undefined) ?? firstNew + at;
       numbers.push(number);
@@ -253,7 +256,7 @@ async function gatherSegments(
         // The running member repairs single values. Another member's file is taken only if it is intact.
         if (bytes === null && donor === own && part === "values" && rebuild.keepsDamage) continue;
         if (bytes === null) return null;
-        await writeWhole(rebuild, valueFileName(number, part), bytes);
+        await writeAtomically(rebuild, valueFileName(number, part), bytes);
       }
     }
     isComplete = true;
@@ -283,7 +286,7 @@ async function readPart(
 
 /** Writes the entries to one new log file. Resolves to the file names for the state file. */
 async function writeLog(
-  rebuild: Rebuild,
+  rebuild: RebuildContext,
   { index, term }: SnapshotPosition,
   entries: readonly Entry[],
 ): Promise<readonly string[]> {
@@ -293,12 +296,16 @@ async function writeLog(
   // The file is durable as a whole, so damage in it is never a torn write.
   for (const entry of entries) records.add({ entry, followsSync: true });
   const header = encodeLogFileHeader(rebuild.own.state.identity, firstIndex, term);
-  await writeWhole(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
+  await writeAtomically(rebuild, logFileName(firstIndex), Buffer.concat([header, records.bytes]));
   return [logFileName(firstIndex)];
 }
 
 /** Replaces a file atomically and durably, through a temporary name that is cleaned up at startup. */
-async function writeWhole({ fs, files: { directory } }: Rebuild, name: string, bytes: Buffer): Promise<void> {
+async function writeAtomically(
+  { fs, files: { directory } }: RebuildContext,
+  name: string,
+  bytes: Buffer,
+): Promise<void> {
   const temporary = `${directory}/${receivedSnapshotName(1)}`;
   await makeDirectoryDurably(fs, directory);
   await removeFile(fs, temporary, "noData");

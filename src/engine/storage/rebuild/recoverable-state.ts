@@ -1,12 +1,12 @@
 /** Reads what can still be recovered from a member's damaged files, without changing them. */
-import { isDamage, nullIfExpected } from "../../../base/errors.ts";
+import { isCorruptionError, nullIfExpected } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
-import { unusable } from "../refusal.ts";
+import { unusableFileError } from "../refusal.ts";
 import {
   firstIndexOfLogFile,
   isLogFile,
@@ -65,7 +65,7 @@ export async function readRecoverableState(
   const copy = await readStateCopy(fs, files.directory);
   const { identity } = state ?? copy ?? {};
   if (identity !== undefined && identity.serverId !== id)
-    throw unusable(files.directory, `belongs to server ${identity.serverId}, not to server ${id}`);
+    throw unusableFileError(files.directory, `belongs to server ${identity.serverId}, not to server ${id}`);
   const synced = state === null ? null : await readSyncedEnd(fs, files.directory, state);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const findNewest = (): Promise<FoundSnapshot> => newestSnapshot(source, names, identity?.clusterId);
@@ -90,7 +90,10 @@ export async function readRecoverableState(
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
   if ((snapshot.clusterId ?? clusterId) !== clusterId)
-    throw unusable(`${files.directory}/${snapshot.name}`, `belongs to another cluster than ${clusterId}`);
+    throw unusableFileError(
+      `${files.directory}/${snapshot.name}`,
+      `belongs to another cluster than ${clusterId}`,
+    );
   const isLatest =
     state !== null &&
     (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
@@ -184,7 +187,7 @@ function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: Mem
   try {
     return readLogFile(path, bytes, { clusterId, serverId }).end;
   } catch (error) {
-    if (isDamage(error)) return bytes.length;
+    if (isCorruptionError(error)) return bytes.length;
     throw error;
   }
 }

@@ -12,7 +12,7 @@
 import { basename } from "node:path";
 import { makeDirectoryDurably, replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { moveFile, removeFile, type Evidence } from "../fs/removal.ts";
+import { moveFile, removeFile, type RemovalEvidence } from "../fs/removal.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import {
   END_MARK,
@@ -32,7 +32,7 @@ export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<
   const numbers = ((await fs.listDirectory(files.directory)) ?? []).flatMap(
     (name) => setAsideNumber(name) ?? [],
   );
-  return numbers.toSorted((a, b) => a - b).map((number) => numbered(files, number));
+  return numbers.toSorted((a, b) => a - b).map((number) => setAsideFilesAt(files, number));
 }
 
 /** Creates the set-aside directory, with copies of the current and the next state file (step 1 above). */
@@ -103,7 +103,11 @@ export function showsLostEnd(fs: FileSystem, aside: ServerFiles): boolean {
 }
 
 /** Deletes one of the directories of `listSetAside`. */
-export async function discardSetAside(fs: FileSystem, aside: ServerFiles, evidence: Evidence): Promise<void> {
+export async function discardSetAside(
+  fs: FileSystem,
+  aside: ServerFiles,
+  evidence: RemovalEvidence,
+): Promise<void> {
   for (const name of (await fs.listDirectory(aside.directory)) ?? [])
     await removeFile(fs, `${aside.directory}/${name}`, evidence);
   for (const path of [aside.stateFile, nextStatePath(aside)]) await removeFile(fs, path, evidence);
@@ -116,15 +120,17 @@ async function openDirectory(
   files: ServerFiles,
   names: readonly string[] = [],
 ): Promise<ServerFiles> {
-  const newest = (await listSetAside(fs, files)).at(-1) ?? numbered(files, 0);
+  const newest = (await listSetAside(fs, files)).at(-1) ?? setAsideFilesAt(files, 0);
   const isOpen =
     fs.exists(nextStatePath(newest)) && !names.some((name) => fs.exists(`${newest.directory}/${name}`));
-  const aside = isOpen ? newest : numbered(files, (setAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
+  const aside = isOpen
+    ? newest
+    : setAsideFilesAt(files, (setAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
   await makeDirectoryDurably(fs, aside.directory);
   return aside;
 }
 
-function numbered({ directory, serverId }: ServerFiles, number: number): ServerFiles {
+function setAsideFilesAt({ directory, serverId }: ServerFiles, number: number): ServerFiles {
   return serverFiles(`${directory}/${setAsideName(number)}`, serverId);
 }
 

@@ -4,7 +4,7 @@ import { decodeTextRecord } from "../text-record.ts";
 const NEWLINE = 0x0a;
 
 /** Yields candidate repairs of `damaged`, the most likely first. `copies` are snapshots at the same entry. */
-export function* mendedSnapshots(damaged: Buffer, copies: readonly Buffer[]): Generator<Buffer> {
+export function* snapshotRepairCandidates(damaged: Buffer, copies: readonly Buffer[]): Generator<Buffer> {
   for (const copy of copies) yield Buffer.concat(intactLines([damaged, copy]));
   if (copies.length > 1) yield Buffer.concat(intactLines([damaged, ...copies]));
 }

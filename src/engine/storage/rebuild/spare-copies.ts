@@ -6,13 +6,13 @@ import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import { isCopy, type ValueName, type Copy } from "../../kv/damaged-values.ts";
+import { isIntactCopy, type ValueIdentity, type CopyLookup } from "../../kv/damaged-values.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "../log/log-record.ts";
 import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
-import { chunksOf, localSource, type FileSource } from "./file-source.ts";
+import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
 import { keyRecordsOf } from "./key-records.ts";
-import { LandmarkSearch } from "./landmarks.ts";
+import { AnchorSearch } from "./landmarks.ts";
 import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
@@ -21,7 +21,7 @@ const MAX_FOUND_BYTES = 16 * 1024 * 1024;
 const MAX_ABSENT = 1_000_000;
 
 /** The values to search for, by key. */
-type Wanted = ReadonlyMap<ByteString, readonly ValueName[]>;
+type WantedValues = ReadonlyMap<ByteString, readonly ValueIdentity[]>;
 
 interface KeysFile {
   readonly source: FileSource;
@@ -35,8 +35,8 @@ export class SpareCopies {
   readonly #found = new Map<string, Uint8Array>();
   #absent = new Set<string>();
   /** The anchors that located nothing, by values file. A search that is repeated for an unreadable file skips them. */
-  readonly #fruitless = new Map<string, Set<string>>();
-  readonly #queued = new Map<string, ValueName>();
+  readonly #failedAnchors = new Map<string, Set<string>>();
+  readonly #queued = new Map<string, ValueIdentity>();
   #isSearching = false;
 
   /** Set `readsOwnSegments` to search the member's own segments too, when it awaits a rebuild and has no open store. */
@@ -47,9 +47,9 @@ export class SpareCopies {
   }
 
   /** Returns "unknown", and searches in the background, until a copy is found or all files have been read. */
-  lookUp(name: ValueName): Copy {
+  lookUp(name: ValueIdentity): CopyLookup {
     const id = idOf(name);
-    const known = this.#known(id);
+    const known = this.#cachedResult(id);
     if (known !== null) return known;
     this.#queued.set(id, name);
     if (!this.#isSearching) void this.#searchQueued();
@@ -57,19 +57,19 @@ export class SpareCopies {
   }
 
   /** Like `lookUp`, but waits for the search. "unknown" then means that a file cannot be read. */
-  async find(name: ValueName): Promise<Copy> {
+  async find(name: ValueIdentity): Promise<CopyLookup> {
     this.#queued.set(idOf(name), name);
-    if (this.#known(idOf(name)) === null) await this.#searchQueued();
-    return this.#known(idOf(name)) ?? "unknown";
+    if (this.#cachedResult(idOf(name)) === null) await this.#searchQueued();
+    return this.#cachedResult(idOf(name)) ?? "unknown";
   }
 
   /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
   searchAgain(): void {
     this.#absent = new Set();
-    this.#fruitless.clear();
+    this.#failedAnchors.clear();
   }
 
-  #known(id: string): Copy | null {
+  #cachedResult(id: string): CopyLookup | null {
     return this.#found.get(id) ?? (this.#absent.has(id) ? "none" : null);
   }
 
@@ -92,12 +92,12 @@ export class SpareCopies {
         Map.groupBy(names, ({ key }) => key),
       ));
     for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#found.has(id)) absent.add(id);
-    if (hasReadAll) this.#fruitless.clear();
+    if (hasReadAll) this.#failedAnchors.clear();
     this.#isSearching = false;
   }
 
   /** Searches the log and the set-aside files for the wanted values. Resolves to whether every file was readable. */
-  async #search(aside: readonly ServerFiles[], wanted: Wanted): Promise<boolean> {
+  async #search(aside: readonly ServerFiles[], wanted: WantedValues): Promise<boolean> {
     const places = [this.#files, ...aside];
     const withSegments = this.#readsOwnSegments ? places : aside;
     let hasReadAll = true;
@@ -127,23 +127,23 @@ export class SpareCopies {
     for (const path of unindexed)
       for (const keys of keysFiles.filter(({ name }) => name === keysNameOf(path)))
         await this.#searchSegment(keys, path, wanted).catch(failed);
-    await this.#searchByLandmarks(keysFiles, unindexed, wanted, failed);
+    await this.#searchByAnchors(keysFiles, unindexed, wanted, failed);
     return hasReadAll;
   }
 
   /** Searches one segment. Resolves to whether the lengths in its keys file add up to the size of its values file. */
-  async #searchSegment(keys: KeysFile, valuesPath: string, wanted: Wanted): Promise<boolean> {
+  async #searchSegment(keys: KeysFile, valuesPath: string, wanted: WantedValues): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
-    const byWrite = Map.groupBy(this.#missing(wanted), writeOf);
+    const byWrite = Map.groupBy(this.#missing(wanted), writeIdOf);
     let size = 0;
     try {
-      for await (const records of keyRecordsOf(chunksOf(keys.source, keys.name))) {
+      for await (const records of keyRecordsOf(readSourceChunks(keys.source, keys.name))) {
         for (const record of records) {
           size += record.valueLength;
-          for (const name of [...(wanted.get(record.key) ?? []), ...(byWrite.get(writeOf(record)) ?? [])])
-            if (mayName(record, name) && record.offset <= file.size && !this.#found.has(idOf(name)))
-              this.#offer(name, await file.read(record.offset, name.valueLength));
+          for (const name of [...(wanted.get(record.key) ?? []), ...(byWrite.get(writeIdOf(record)) ?? [])])
+            if (mayDescribeValue(record, name) && record.offset <= file.size && !this.#found.has(idOf(name)))
+              this.#keepIfMatching(name, await file.read(record.offset, name.valueLength));
         }
       }
       return size === file.size;
@@ -152,37 +152,38 @@ export class SpareCopies {
     }
   }
 
-  async #searchByLandmarks(
+  async #searchByAnchors(
     keysFiles: readonly KeysFile[],
     valuesPaths: readonly string[],
-    wanted: Wanted,
+    wanted: WantedValues,
     failed: (error: unknown) => null,
   ): Promise<void> {
     const missing = this.#missing(wanted);
     if (missing.length === 0 || valuesPaths.length === 0) return;
-    const search = new LandmarkSearch(missing);
-    for (const { source, name } of keysFiles) await search.readKeys(chunksOf(source, name)).catch(failed);
+    const search = new AnchorSearch(missing);
+    for (const { source, name } of keysFiles)
+      await search.readKeys(readSourceChunks(source, name)).catch(failed);
     for (const path of valuesPaths) {
       const file = await this.#fs.openRead(path).catch(failed);
       if (file !== null)
         await search
-          .searchValues(file, this.#fruitless.getOrInsert(`${file.size} ${path}`, new Set()))
+          .searchValues(file, this.#failedAnchors.getOrInsert(`${file.size} ${path}`, new Set()))
           .finally(() => file.close())
           .catch(failed);
     }
     for (const name of missing) {
       const bytes = search.copyOf(name);
-      if (bytes !== null) this.#offer(name, bytes);
+      if (bytes !== null) this.#keepIfMatching(name, bytes);
     }
   }
 
-  #missing(wanted: Wanted): readonly ValueName[] {
+  #missing(wanted: WantedValues): readonly ValueIdentity[] {
     return [...wanted.values()].flat().filter((name) => !this.#found.has(idOf(name)));
   }
 
-  async #searchLog(source: FileSource, fileName: string, wanted: Wanted): Promise<void> {
+  async #searchLog(source: FileSource, fileName: string, wanted: WantedValues): Promise<void> {
     let rest: Buffer | null = null;
-    for await (const chunk of chunksOf(source, fileName)) {
+    for await (const chunk of readSourceChunks(source, fileName)) {
       const bytes: Buffer = Buffer.concat(rest === null ? [chunk] : [rest, chunk]);
       let start: number = rest === null && bytes[0] !== 0 ? bytes.indexOf("\n") + 1 : 0;
       for (let end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
@@ -191,14 +192,14 @@ export class SpareCopies {
           ? possiblePuts(decodeCommand(payload.command))
           : [])
           for (const name of wanted.get(key) ?? [])
-            this.#offer(name, Buffer.from(byteStringOf(value ?? ""), "latin1"));
+            this.#keepIfMatching(name, Buffer.from(byteStringOf(value ?? ""), "latin1"));
       }
       rest = bytes.subarray(start);
     }
   }
 
-  #offer(name: ValueName, bytes: Uint8Array): void {
-    if (isCopy(name, bytes)) this.#found.set(idOf(name), bytes);
+  #keepIfMatching(name: ValueIdentity, bytes: Uint8Array): void {
+    if (isIntactCopy(name, bytes)) this.#found.set(idOf(name), bytes);
   }
 }
 
@@ -207,17 +208,17 @@ function keysNameOf(valuesPath: string): string {
 }
 
 /** Returns an id that finds a record even if its key is damaged. The checksum alone could match very many equal values. */
-function writeOf({ modRevision, valueChecksum }: ValueName): string {
+function writeIdOf({ modRevision, valueChecksum }: ValueIdentity): string {
   return `${modRevision} ${valueChecksum}`;
 }
 
 /** Returns whether two of the key, the checksum and the revision agree. The third may be damaged in the record. */
-function mayName(record: ValueName, name: ValueName): boolean {
+function mayDescribeValue(record: ValueIdentity, name: ValueIdentity): boolean {
   const fields = ["key", "valueChecksum", "modRevision"] as const;
   return fields.filter((field) => record[field] === name[field]).length >= 2;
 }
 
 /** Returns a value's cache key. It omits the revision, so that the value is also found after a put that has kept it. */
-function idOf({ key, valueLength, valueChecksum }: ValueName): string {
+function idOf({ key, valueLength, valueChecksum }: ValueIdentity): string {
   return `${valueLength} ${valueChecksum} ${key}`;
 }

@@ -20,7 +20,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
-import { unusable } from "../refusal.ts";
+import { unusableFileError } from "../refusal.ts";
 import { MAX_BUMPED_REVISION, withOwnTokenKey } from "./restored-state.ts";
 import {
   serverFiles,
@@ -40,11 +40,11 @@ import { encodeStateFile, writeStateCopy } from "../state-file.ts";
 import { applyWholeLog, readStoppedServer, type StoppedServer } from "./stopped-server.ts";
 import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
-import { forcedIds } from "../member-ids.ts";
-import { raisedTo } from "../raised-format.ts";
+import { idsAfterForcedCluster } from "../member-ids.ts";
+import { withVersionRaise } from "../raised-format.ts";
 import { correctStateFile } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
-import { clearLeftOvers, unnamedFiles } from "./left-overs.ts";
+import { clearLeftOvers, unreferencedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
 import { LineageRecorder } from "../../kv/state/lineage.ts";
 
@@ -57,7 +57,7 @@ export interface FormerCluster {
   readonly last: SnapshotPosition;
 }
 
-export interface Forcing {
+export interface ForceOptions {
   readonly clusterId: string;
   /** The amount added to the revision (--bump-revision). Unless it is 0, all earlier revisions are compacted. */
   readonly bump: number;
@@ -92,7 +92,7 @@ export async function forceServerStorage(
   fs: FileSystem,
   stateDir: string,
   id: MemberId,
-  forcing: Forcing,
+  forcing: ForceOptions,
 ): Promise<ForcedCluster> {
   const files = serverFiles(stateDir, id);
   const hasCopy = fs.exists(`${files.directory}/${STATE_COPY}`);
@@ -115,7 +115,7 @@ async function force(
   fs: FileSystem,
   server: StoppedServer,
   valueFiles: ValueFiles,
-  { clusterId, bump, address, check }: Forcing,
+  { clusterId, bump, address, check }: ForceOptions,
 ): Promise<ForcedCluster> {
   const { files, last, lostEnd, stateDamage, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
@@ -141,16 +141,22 @@ async function force(
     serverId,
     members,
     formerClusters: [...formerClusters, former.clusterId],
-    ...forcedIds(server.identity, serverId),
+    ...idsAfterForcedCluster(server.identity, serverId),
   };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
-  const content = { identity, hardState, ...named, log: [], raisedAt: raisedTo(version, position.index) };
+  const content = {
+    identity,
+    hardState,
+    ...named,
+    log: [],
+    raisedAt: withVersionRaise(version, position.index),
+  };
   const areCovered = lostEnd === null && server.segments.every(({ segment }) => segment.damage === null);
   if (!areCovered) await beginSetAside(fs, files, content);
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
   await writeStateCopy(fs, files.directory, content);
-  await clearLeftOvers(fs, files, { names: await unnamedFiles(fs, files, content), areCovered });
+  await clearLeftOvers(fs, files, { names: await unreferencedFiles(fs, files, content), areCovered });
   await fs.syncDirectory(files.directory);
   const { size: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
@@ -172,7 +178,10 @@ function ownMember({ files, identity: { serverId }, configurations }: StoppedSer
   const own = configurations.map((members) => memberOf(members, serverId)).find((found) => found !== null);
   if (own !== undefined) return own;
   const how = 'use another member, or save what it has with "raftkv snapshot save --data-dir"';
-  throw unusable(files.stateFile, `server ${serverId} has not yet received the entry that adds it: ${how}`);
+  throw unusableFileError(
+    files.stateFile,
+    `server ${serverId} has not yet received the entry that adds it: ${how}`,
+  );
 }
 
 function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number): KvState {

@@ -5,7 +5,7 @@
 import { nullIfExpected } from "../../../base/errors.ts";
 import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import type { StateReader } from "../../kv/state-reader.ts";
-import { LineageRecorder, waypointAt, type Waypoint } from "../../kv/state/lineage.ts";
+import { LineageRecorder, sampleChecksumAt, type LineageSample } from "../../kv/state/lineage.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readCommitHint } from "../log/commit-files.ts";
@@ -13,7 +13,7 @@ import { versionAt } from "../raised-format.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
 import { isServerData, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
 import { readWithoutSegments } from "./server-recovery.ts";
-import { missesSnapshot } from "./surviving-files.ts";
+import { hasNewerUnlistedSnapshot } from "./surviving-files.ts";
 
 export interface FormerHistory {
   /**
@@ -26,7 +26,7 @@ export interface FormerHistory {
    * the client.
    */
   readonly index: LogIndex;
-  readonly waypoints: readonly Waypoint[];
+  readonly waypoints: readonly LineageSample[];
 }
 
 /**
@@ -42,7 +42,7 @@ export async function readFormerHistory(
   const owner = (await readLatestState(localSource(fs, files)))?.identity.clusterId ?? clusterId;
   const needsProof = clusterId === null || owner !== clusterId || names.includes(OTHER_HISTORY_MARK);
   const content = await readWithoutSegments(fs, files).catch(nullIfExpected);
-  if (content === null || missesSnapshot(content))
+  if (content === null || hasNewerUnlistedSnapshot(content))
     return { needsProof, index: names.some(isServerData) ? Infinity : 0, waypoints: [] };
   const { state, snapshot, log } = content;
   const base = snapshot?.info.position.index ?? 0;
@@ -66,8 +66,8 @@ export function mayHaveOtherWrites(
 ): boolean {
   if (index === 0) return false;
   const common = Math.min(index, appliedIndex);
-  const former = waypointAt(waypoints, common);
-  const present = waypointAt(lineage.waypoints, common);
+  const former = sampleChecksumAt(waypoints, common);
+  const present = sampleChecksumAt(lineage.waypoints, common);
   if (former === 0 || present === 0) return needsProof;
   return former !== present || (needsProof && index > appliedIndex);
 }

@@ -5,7 +5,7 @@
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { assemblies } from "../copies/assembly.ts";
+import { recoveryCandidates } from "../copies/assembly.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
 import { withoutAdvice } from "../refusal.ts";
@@ -13,7 +13,7 @@ import { logFileName, snapshotIndexOf, snapshotsAmong } from "../server-files.ts
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
-import { readNamed } from "./log-recovery.ts";
+import { readRequiredFile } from "./log-recovery.ts";
 
 export interface LatestState {
   /** The chosen files. Unreadable later log files stay listed, so that the reader detects the loss. */
@@ -46,11 +46,16 @@ export async function latestState(
   const later = named.log.filter((name) => name > logFileName(last.index));
   return {
     state: { ...state, log: [...new Set([...state.log, ...later])] },
-    snapshotDamage: snapshotIndexIn(named) > last.index ? await whyUnused(fs, directory, named) : null,
+    snapshotDamage:
+      snapshotIndexIn(named) > last.index ? await describeUnloadableSnapshot(fs, directory, named) : null,
   };
 }
 
-async function whyUnused(fs: FileSystem, directory: string, state: ServerState): Promise<string> {
+async function describeUnloadableSnapshot(
+  fs: FileSystem,
+  directory: string,
+  state: ServerState,
+): Promise<string> {
   const outcome = await checkedSnapshotEnd(fs, directory, state).catch(expectedError);
   const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
   return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
@@ -77,7 +82,7 @@ async function* candidates(
   }
   try {
     const [newest] = snapshotsAmong((await fs.listDirectory(directory)) ?? []);
-    for await (const found of assemblies(fs, directory, named, { stopsAtDamage: true })) {
+    for await (const found of recoveryCandidates(fs, directory, named, { stopsAtDamage: true })) {
       yield found;
       // Stop here: an older snapshot reaches no later entry, and would load a long log into memory.
       if (found.state.snapshot === newest) return;
@@ -121,7 +126,7 @@ export async function scanLog(
 ): Promise<void> {
   let next = index + 1;
   for (const path of log.map((name) => `${directory}/${name}`)) {
-    const { entries, damage } = readIntactPart(path, await readNamed(fs, path), identity);
+    const { entries, damage } = readIntactPart(path, await readRequiredFile(fs, path), identity);
     for (const entry of entries) {
       if (entry.index < next) continue;
       if (entry.index > next) throw new RaftKvError("corruption", `${path}: entries before it are missing`);

@@ -9,7 +9,7 @@ import { STOP_MARK } from "../log/commit-files.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import { isSettingAside, setAside, setCollectedAside } from "../rebuild/set-aside.ts";
 import { nullIfUnreadable } from "../read-outcome.ts";
-import { corrupted, unusable } from "../refusal.ts";
+import { corruptFileError, unusableFileError } from "../refusal.ts";
 import {
   isLogFile,
   isServerData,
@@ -21,7 +21,7 @@ import {
 } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
-import { readNamed, type RecoveredLog } from "./log-recovery.ts";
+import { readRequiredFile, type RecoveredLog } from "./log-recovery.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /** Large enough for a snapshot's first line, which lists all members. */
@@ -41,7 +41,7 @@ export interface LeftOvers {
 }
 
 /** Resolves to the names of the data files that `state` does not name. */
-export async function unnamedFiles(
+export async function unreferencedFiles(
   fs: FileSystem,
   { directory }: ServerFiles,
   { snapshot, log, segments = [] }: ServerState,
@@ -61,7 +61,7 @@ export async function findLeftOvers(
   state: ServerState,
   { base, last, lostEnd }: RecoveredLog,
 ): Promise<LeftOvers> {
-  const names = await unnamedFiles(fs, files, state);
+  const names = await unreferencedFiles(fs, files, state);
   if (await isSettingAside(fs, files, state)) return { names, areCovered: false };
   // If the log has lost its end, segments begun after the checkpoint may have the values of the lost entries.
   let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
@@ -133,7 +133,7 @@ async function isOfThisCluster(fs: FileSystem, path: string, { identity }: Serve
   if (identity.formerClusters?.includes(clusterId) === true) return false;
   if (clusterId === identity.clusterId && serverId === identity.serverId) return true;
   const owner = clusterId === identity.clusterId ? `server ${serverId}` : `cluster ${clusterId}`;
-  throw unusable(
+  throw unusableFileError(
     path,
     `belongs to ${owner}: move its files away, with the segments that the state file does not name`,
   );
@@ -150,10 +150,10 @@ async function refuseLaterLog(
   name: string,
   lastIndex: LogIndex,
 ): Promise<void> {
-  const fragment = readFragment(name, await readNamed(fs, `${directory}/${name}`));
+  const fragment = readFragment(name, await readRequiredFile(fs, `${directory}/${name}`));
   const last = fragment.entries.get(fragment.lastIndex);
   if (last === undefined || last.index <= lastIndex || last.term < hardState.currentTerm) return;
-  throw corrupted(
+  throw corruptFileError(
     stateFile,
     null,
     `it is an older copy, and does not name the log after entry ${lastIndex} (${name})`,

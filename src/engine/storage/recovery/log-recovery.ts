@@ -1,5 +1,5 @@
 /** Reads the log files that a state file names, and finds out whether the log has lost its end (rules P3, P17). Changes nothing. */
-import { isDamage, type RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { endsAbstention } from "../../raft/hard-state.ts";
 import { endsBefore, type SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -11,7 +11,14 @@ import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent, type LogFile } from "../log/log-file.ts";
 import { scanIntactFile } from "../log/log-reading.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { corrupted, FileError, refusedFile, missing, withoutAdvice, LOST_END_ADVICE } from "../refusal.ts";
+import {
+  corruptFileError,
+  FileError,
+  refusedFile,
+  missingFileError,
+  withoutAdvice,
+  LOST_END_ADVICE,
+} from "../refusal.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 
@@ -41,7 +48,7 @@ interface LastFile {
   readonly content: LogFileContent | null;
   readonly damage: RaftKvError | null;
   /** Whether there is a readable entry after the damage or the torn write. */
-  readonly goesOn: boolean;
+  readonly hasLaterEntries: boolean;
 }
 
 export function lostEndError({ path, what }: LostEnd): RaftKvError {
@@ -57,7 +64,7 @@ export const ALL_ENTRIES: EntryFilter = () => true;
  * Reads and verifies all log files. Rejects with RaftKvError: "corruption" for damage other than a lost end, and
  * "failedPrecondition" for a foreign file.
  */
-export async function readLog(
+export async function recoverLog(
   fs: FileSystem,
   { directory, stateFile }: ServerFiles,
   state: ServerState,
@@ -72,18 +79,18 @@ export async function readLog(
   for (const each of state.log.slice(0, -1).map((earlier) => `${directory}/${earlier}`))
     contents.push(
       (await scanIntactFile(fs, each, state.identity, keeps)) ??
-        readLogFile(each, await readNamed(fs, each), state.identity),
+        readLogFile(each, await readRequiredFile(fs, each), state.identity),
     );
   const tail = name === undefined ? null : await readLastFile(fs, directory, name, state, keeps);
   if (tail?.content) contents.push(tail.content);
-  const log = joined(directory, state, contents, snapshot, keeps);
+  const log = joinLogFiles(directory, state, contents, snapshot, keeps);
 
   const isShort = synced !== null && endsBefore(log.last, synced) && endsAbstention(state.hardState, synced);
-  const beforeSnapshot = lackOfSnapshotEntry(path, log, snapshot);
+  const beforeSnapshot = checkSnapshotEntry(path, log, snapshot);
   const damage = tail?.damage ?? beforeSnapshot;
   if (damage === null && !isShort) return { ...log, lostEnd: null };
-  const error = damage ?? corrupted(path, log.end, "the log has lost its end");
-  if (tail?.goesOn === true) throw error;
+  const error = damage ?? corruptFileError(path, log.end, "the log has lost its end");
+  if (tail?.hasLaterEntries === true) throw error;
   const lack = isShort
     ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
     : "";
@@ -121,21 +128,22 @@ async function readLastFile(
 ): Promise<LastFile> {
   const path = `${directory}/${name}`;
   const intact = await scanIntactFile(fs, path, identity, keeps);
-  if (intact !== null) return { content: intact, damage: null, goesOn: false };
+  if (intact !== null) return { content: intact, damage: null, hasLaterEntries: false };
   let bytes: Buffer = Buffer.alloc(0);
   try {
-    bytes = await readNamed(fs, path);
+    bytes = await readRequiredFile(fs, path);
     const { damage, ...content } = readIntactPart(path, bytes, identity);
-    const goesOn = content.tornBytes > 0 && readFragment(name, bytes).entries.size > content.entries.length;
-    return { content, damage, goesOn };
+    const hasLaterEntries =
+      content.tornBytes > 0 && readFragment(name, bytes).entries.size > content.entries.length;
+    return { content, damage, hasLaterEntries };
   } catch (error) {
-    if (!isDamage(error)) throw error;
-    return { content: null, damage: error, goesOn: readFragment(name, bytes).entries.size > 0 };
+    if (!isCorruptionError(error)) throw error;
+    return { content: null, damage: error, hasLaterEntries: readFragment(name, bytes).entries.size > 0 };
   }
 }
 
 /** Joins the log files into one log. Throws RaftKvError "corruption" unless they are contiguous. */
-function joined(
+function joinLogFiles(
   directory: string,
   { hardState, log: names }: ServerState,
   contents: readonly LogFileContent[],
@@ -152,13 +160,21 @@ function joined(
     const { firstIndex, previousTerm } = logFile.header;
     if (name !== logFileName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
       const end = `the log before it ends with entry ${last.index} of term ${last.term}`;
-      throw corrupted(path, 0, `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`);
+      throw corruptFileError(
+        path,
+        0,
+        `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`,
+      );
     }
     terms.extend(logFile.terms);
     last = { index: terms.lastIndex, term: terms.lastTerm };
     requireKnownTerm(path, last, hardState.currentTerm);
     if (logFile.tornBytes > 0 && name !== names.at(-1))
-      throw corrupted(path, logFile.end, "the file is cut short, but it is not the last one of the log");
+      throw corruptFileError(
+        path,
+        logFile.end,
+        "the file is cut short, but it is not the last one of the log",
+      );
     logFiles.push({ name, firstIndex, terms: logFile.terms, offsets: logFile.offsets, end: logFile.end });
     for (const entry of logFile.entries) if (keeps(entry)) entries.push(entry);
   }
@@ -170,26 +186,30 @@ function joined(
  * Checks that the log has the snapshot's last entry. Returns an error if the log ends earlier, and throws it for any
  * other mismatch.
  */
-function lackOfSnapshotEntry(
+function checkSnapshotEntry(
   path: string,
   { terms, last, end }: Omit<RecoveredLog, "lostEnd">,
   { index, term }: SnapshotPosition,
 ): RaftKvError | null {
   if (terms.termAt(index) === term) return null;
   const what = `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`;
-  if (last.index < index) return corrupted(path, end, what);
-  throw corrupted(path, end, what);
+  if (last.index < index) return corruptFileError(path, end, what);
+  throw corruptFileError(path, end, what);
 }
 
 /** Refuses a file that is newer than the state file. */
 export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
   if (term <= currentTerm) return;
-  throw corrupted(path, null, `contains term ${term}, but the state file has only seen term ${currentTerm}`);
+  throw corruptFileError(
+    path,
+    null,
+    `contains term ${term}, but the state file has only seen term ${currentTerm}`,
+  );
 }
 
 /** Reads a file that the state file names, or the state file itself. */
-export async function readNamed(fs: FileSystem, path: string): Promise<Buffer> {
+export async function readRequiredFile(fs: FileSystem, path: string): Promise<Buffer> {
   const bytes = await fs.readFile(path);
   if (bytes !== null) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  throw missing(path);
+  throw missingFileError(path);
 }

@@ -10,7 +10,7 @@ import type { SpareCopies } from "../rebuild/spare-copies.ts";
  * a lost value for order is left out. Resolves to a line that says so, or else to null. Rejects with DamagedValue if a file that may
  * have the value cannot be read.
  */
-export async function applyAlone(
+export async function applyOffline(
   machine: KvStateMachine,
   { index, payload }: Entry,
   spares: SpareCopies,
@@ -24,13 +24,13 @@ export async function applyAlone(
   try {
     let result = machine.begin(index, decodeCommand(payload.command));
     for (; result === null; result = machine.resume()) {
-      const { awaited } = machine;
-      if (awaited === null) continue;
-      if (awaited.isGivenUp) {
-        machine.leaveOut();
-        return `the transaction in entry ${index} compares ${awaited.subject}, which is lost`;
+      const { blockingValue } = machine;
+      if (blockingValue === null) continue;
+      if (blockingValue.isGivenUp) {
+        machine.skipBlockedEntry();
+        return `the transaction in entry ${index} compares ${blockingValue.subject}, which is lost`;
       }
-      await mendOrGiveUp(machine, awaited, spares);
+      await repairOrMarkLost(machine, blockingValue, spares);
     }
     return null;
   } finally {
@@ -38,16 +38,16 @@ export async function applyAlone(
   }
 }
 
-async function mendOrGiveUp(
+async function repairOrMarkLost(
   machine: KvStateMachine,
   damaged: DamagedValue,
   spares: SpareCopies,
 ): Promise<void> {
   const { segments } = machine.store;
-  const remains = segments.recoverableStateOf(damaged.id);
+  const remains = segments.readUnverified(damaged.id);
   const spare = await spares.find(damaged.value);
-  for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.mend(damaged, bytes);
-  if (damaged.isGone) return;
+  for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.repairValue(damaged, bytes);
+  if (damaged.isResolved) return;
   if (remains === null || spare === "unknown") throw damaged;
   damaged.search = "lost";
   damaged.isGivenUp = true;

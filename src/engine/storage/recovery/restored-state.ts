@@ -5,31 +5,31 @@ import { ClusterInfo } from "../../kv/cluster-info.ts";
 import {
   LONG_IDS_VERSION,
   SEGMENTS_VERSION,
-  STEPS_BACK_VERSION,
+  BACKWARD_STAMPS_VERSION,
   LINEAGE_VERSION,
 } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
-import type { Beginning } from "../server-storage.ts";
-import type { Identity } from "../identity.ts";
+import type { InitialServerState } from "../server-storage.ts";
+import type { ServerIdentity } from "../identity.ts";
 import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 
 /** Revisions are exact up to 2^53. Bumping may use half of that range, which leaves the rest for writes. */
 export const MAX_BUMPED_REVISION = 2 ** 52;
 
-export const UNBUMPED_RISK =
+export const REVISION_ROLLBACK_WARNING =
   "the revision goes back to that of the backup. Watchers and caches that know a later one, such as those of Kubernetes, miss " +
   "changes without an error. Restart all clients, or restore with --bump-revision 1000000000 --mark-compacted";
 
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
-export function restoredBeginning(
+export function restoredInitialState(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
   {
     clusterId,
     members,
     longIds,
     firstVersion = 0,
-  }: Pick<Identity, "clusterId" | "members" | "longIds" | "firstVersion">,
-): Required<Beginning> {
+  }: Pick<ServerIdentity, "clusterId" | "members" | "longIds" | "firstVersion">,
+): Required<InitialServerState> {
   const auth = withOwnTokenKey(state.auth, clusterId);
   // Drop a standby's staged data, because its backup is restored as an ordinary cluster.
   state.store.staged.clear();
@@ -40,7 +40,7 @@ export function restoredBeginning(
     firstVersion,
     isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION,
     state.lineage?.checksum ? LINEAGE_VERSION : 0,
-    state.store.stamps.stepBack === null ? 0 : STEPS_BACK_VERSION,
+    state.store.stamps.stepBack === null ? 0 : BACKWARD_STAMPS_VERSION,
   );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {

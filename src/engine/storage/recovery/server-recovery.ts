@@ -4,18 +4,24 @@ import { configurationsOf } from "../../raft/persistent-state.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { ADVICE, corrupted, missing, NoFilesError, unusable } from "../refusal.ts";
+import {
+  RESTORE_COPY_ADVICE,
+  corruptFileError,
+  missingFileError,
+  NoFilesError,
+  unusableFileError,
+} from "../refusal.ts";
 import { isServerData, type ServerFiles } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
-import type { SnapshotContent, Recovered } from "../storage.ts";
+import type { SnapshotContent, RecoveredStorage } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import {
   ALL_ENTRIES,
   lostEndError,
-  readLog,
-  readNamed,
+  recoverLog,
+  readRequiredFile,
   requireKnownTerm,
   type EntryFilter,
   type RecoveredLog,
@@ -91,10 +97,10 @@ export async function readWithoutSegments(
   const saved = await readState(fs, files, serverId);
   const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
-  const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN, keeps);
+  const log = await recoverLog(fs, files, state, snapshot?.info.position ?? ORIGIN, keeps);
   const leftOvers = await findLeftOvers(fs, files, state, log);
   if (isOlderThanCopy(state, copy))
-    throw corrupted(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
+    throw corruptFileError(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
   const repairs = describeLeftOvers(files, leftOvers);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;
@@ -108,7 +114,7 @@ export function latestConfiguration({
   identity,
   snapshot,
   log,
-}: Pick<Recovered, "identity" | "snapshot" | "log">): Configuration {
+}: Pick<RecoveredStorage, "identity" | "snapshot" | "log">): Configuration {
   const from = snapshot?.info.position.index ?? identity.membersFrom ?? 0;
   const change = configurationsOf(log).findLast(({ index }) => index > from)?.payload;
   return change?.kind === "configuration"
@@ -121,22 +127,25 @@ export async function requireServer(fs: FileSystem, files: ServerFiles, serverId
   const names = await fs.listDirectory(files.directory);
   if (fs.exists(files.stateFile)) {
     if (names !== null) return;
-    throw unusable(files.directory, `the directory is missing, but the state file exists. ${ADVICE}`);
+    throw unusableFileError(
+      files.directory,
+      `the directory is missing, but the state file exists. ${RESTORE_COPY_ADVICE}`,
+    );
   }
   if (names?.some(isServerData) === true) {
-    throw unusable(
+    throw unusableFileError(
       files.stateFile,
-      `the state file is missing, but the server has other data files. ${ADVICE}`,
+      `the state file is missing, but the server has other data files. ${RESTORE_COPY_ADVICE}`,
     );
   }
   throw new NoFilesError(`${files.stateFile}: server ${serverId} has no files here`);
 }
 
 async function readState(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<ServerState> {
-  const state = decodeStateFile(files.stateFile, await readNamed(fs, files.stateFile));
+  const state = decodeStateFile(files.stateFile, await readRequiredFile(fs, files.stateFile));
   const found = state.identity.serverId;
   if (found === serverId) return state;
-  throw unusable(files.stateFile, `belongs to server ${found}, not to server ${serverId}`);
+  throw unusableFileError(files.stateFile, `belongs to server ${found}, not to server ${serverId}`);
 }
 
 async function readSnapshot(
@@ -146,10 +155,10 @@ async function readSnapshot(
 ): Promise<SnapshotContent | null> {
   if (snapshot === null) return null;
   const path = `${directory}/${snapshot}`;
-  if (!fs.exists(path)) throw missing(path);
+  if (!fs.exists(path)) throw missingFileError(path);
   const content = await readSnapshotFile(fs, path);
   if (content.clusterId !== identity.clusterId) {
-    throw unusable(path, `belongs to cluster ${content.clusterId}, not to ${identity.clusterId}`);
+    throw unusableFileError(path, `belongs to cluster ${content.clusterId}, not to ${identity.clusterId}`);
   }
   requireKnownTerm(path, content.info.position, hardState.currentTerm);
   return content;

@@ -5,7 +5,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
-import { tooOld } from "../../kv/cluster-version.ts";
+import { tooOldError } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../kv/log-rules.ts";
 import { RetryWindow } from "../../kv/retries/retry-window.ts";
@@ -19,22 +19,22 @@ import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
-import { unusable } from "../refusal.ts";
+import { unusableFileError } from "../refusal.ts";
 import { listServers, serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
 import { readSurvivingFiles } from "./surviving-files.ts";
-import { applyAlone } from "./lone-replay.ts";
+import { applyOffline } from "./lone-replay.ts";
 import { SpareCopies } from "../rebuild/spare-copies.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import type { LeftOvers } from "./left-overs.ts";
-import type { Identity } from "../identity.ts";
+import type { ServerIdentity } from "../identity.ts";
 import { type RankedFiles, rankSurvivors } from "./survivor-ranking.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
-  readonly identity: Identity;
+  readonly identity: ServerIdentity;
   readonly hardState: HardState;
   readonly snapshot: SnapshotContent | null;
   /** The checkpoint's open segments, which the caller must close. */
@@ -101,7 +101,7 @@ export interface AppliedLog {
 
 /**
  * Returns the state after the last entry. It takes over the state of the snapshot. `spill` may move new values to the disk. Rejects
- * as `applyAlone`, and with RaftKvError if this program is too old for an entry.
+ * as `applyOffline`, and with RaftKvError if this program is too old for an entry.
  */
 export async function applyWholeLog(
   fs: FileSystem,
@@ -114,10 +114,10 @@ export async function applyWholeLog(
   const spares = new SpareCopies(fs, files, false);
   const leftOut: string[] = [];
   for (const entry of entries) {
-    const loss = await applyAlone(machine, entry, spares);
+    const loss = await applyOffline(machine, entry, spares);
     if (loss !== null) leftOut.push(loss);
     machine.record(entry);
-    const unsupported = tooOld(machine.clusterInfo.version);
+    const unsupported = tooOldError(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
     if (state.store.segments.needsStorage) await spill(state.store.segments);
   }
@@ -135,7 +135,7 @@ export async function applyWholeLog(
   return { state: applied, leftOut };
 }
 
-function emptyState({ firstVersion }: Identity): KvState {
+function emptyState({ firstVersion }: ServerIdentity): KvState {
   return {
     appliedIndex: 0,
     store: new RevisionStore(),
@@ -172,7 +172,7 @@ export async function findSurvivor(
     if (fs.exists(files.stateFile) || (await hasDamagedState(fs, files))) ids.push(id);
   }
   if (ids[0] === undefined)
-    throw unusable(stateDir, "no server has its files here: there is no server_N.json");
+    throw unusableFileError(stateDir, "no server has its files here: there is no server_N.json");
   if (ids.length === 1) return { id: ids[0], unreadable: [] };
   const found: (RankedFiles & Pick<StoppedServer, "identity">)[] = [];
   const unreadable: string[] = [];
@@ -192,7 +192,7 @@ export async function findSurvivor(
   if (best === undefined)
     throw new RaftKvError("corruption", `no server has intact files: ${unreadable.join(" ")}`);
   if (others.some(({ identity }) => identity.clusterId !== best.identity.clusterId)) {
-    throw unusable(
+    throw unusableFileError(
       stateDir,
       "its servers belong to different clusters: move the files of the other clusters away",
     );

@@ -2,11 +2,11 @@
  * Reads the files of a stopped server, also if its state file does not describe them: it is damaged or outdated, or the directory was copied
  * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
  */
-import { expectedError, isDamage, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { expectedError, isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { completeAssembly, type Assembly } from "../copies/assembly.ts";
-import { assembleCopy, findCopy } from "../copies/copied-files.ts";
+import { findCompleteCandidate, type RecoveryCandidate } from "../copies/assembly.ts";
+import { findCandidateInCopy, findCopy } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
@@ -15,7 +15,7 @@ import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { readStateCopy } from "../state-file.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import { latestState } from "./latest-state.ts";
-import { unnamedFiles } from "./left-overs.ts";
+import { unreferencedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
 import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
 
@@ -45,39 +45,42 @@ export async function readSurvivingFiles(
     .catch(expectedError);
   if (!(found instanceof RaftKvError)) {
     const { lostEnd } = found.log;
-    if (lostEnd === null && !missesSnapshot(found)) return found;
-    const longer = (await readAssembled(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
+    if (lostEnd === null && !hasNewerUnlistedSnapshot(found)) return found;
+    const longer =
+      (await readFromCandidate(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
     if (longer === null || !endsBefore(endOf(found), endOf(longer))) return found;
     await closeSegments(found.segments);
     return load(longer, lostEnd?.what ?? `${files.stateFile}: it does not name the latest snapshot`);
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
   const other =
-    (await readAssembled(fs, files)) ?? (await readByStateCopy(fs, files)) ?? (await readLatest(fs, files));
+    (await readFromCandidate(fs, files)) ??
+    (await readByStateCopy(fs, files)) ??
+    (await readLatest(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
   const why = withoutAdvice(found.message);
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
     // The copy of the state file may name the same lost segment.
-    const latest = isDamage(error) ? await readLatest(fs, files) : null;
+    const latest = isCorruptionError(error) ? await readLatest(fs, files) : null;
     if (latest === null || endsBefore(endOf(latest), endOf(other))) throw error;
     return load(latest, why);
   });
 }
 
-async function findAssembly(fs: FileSystem, files: ServerFiles): Promise<Assembly | null> {
+async function findRecoveryCandidate(fs: FileSystem, files: ServerFiles): Promise<RecoveryCandidate | null> {
   const copy = await findCopy(fs, files);
-  if (copy !== null) return assembleCopy(fs, files, copy);
+  if (copy !== null) return findCandidateInCopy(fs, files, copy);
   const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : null;
   if (state?.identity.serverId !== files.serverId) return null;
-  return completeAssembly(fs, files.directory, state);
+  return findCompleteCandidate(fs, files.directory, state);
 }
 
-async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
-  const assembly = await findAssembly(fs, files);
-  if (assembly === null) return null;
+async function readFromCandidate(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+  const candidate = await findRecoveryCandidate(fs, files);
+  if (candidate === null) return null;
   const { directory } = files;
-  const { state, snapshot, last, end, entries } = assembly;
+  const { state, snapshot, last, end, entries } = candidate;
   const synced = (await readSyncedEnd(fs, directory, state)) ?? ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
   const lostEnd = endsBefore(last, synced)
@@ -99,17 +102,17 @@ async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Conten
       tornBytes: 0,
       paddingBytes: 0,
     },
-    leftOvers: { names: await unnamedFiles(fs, files, state), areCovered: false },
+    leftOvers: { names: await unreferencedFiles(fs, files, state), areCovered: false },
     repairs: [],
   };
 }
 
-/** Reads the files that the state file's copy names. Unlike `readAssembled`, accepts a damaged log end and short values files. */
+/** Reads the files that the state file's copy names. Unlike `readFromCandidate`, accepts a damaged log end and short values files. */
 async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
   const stateFile = `${files.directory}/${STATE_COPY}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
   // An outdated copy names files that are gone, which looks like a lost end.
-  return content === null || missesSnapshot(content) ? null : content;
+  return content === null || hasNewerUnlistedSnapshot(content) ? null : content;
 }
 
 async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
@@ -125,7 +128,7 @@ async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content |
  * Returns whether an unlisted snapshot is ahead of the log. Ignores one at the next index, which an interrupted
  * --force-new-cluster leaves.
  */
-export function missesSnapshot(content: Content): boolean {
+export function hasNewerUnlistedSnapshot(content: Content): boolean {
   return content.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > endOf(content).index + 1);
 }
 

@@ -10,9 +10,9 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { LogFile, LogOwner } from "../log/log-file.ts";
 import { readEntries, scanIntactFile } from "../log/log-reading.ts";
-import { outcomeOf } from "../read-outcome.ts";
+import { tryRead } from "../read-outcome.ts";
 import { firstIndexOfLogFile, isLogFile } from "../server-files.ts";
-import { bytesOf, type ReplacedFile } from "./retention-rule.ts";
+import { totalFileBytes, type ReplacedFile } from "./retention-rule.ts";
 
 /** Decides which replaced files are still needed, for example by followers or archives. */
 export interface RetentionPolicy {
@@ -56,7 +56,7 @@ export class ReplacedFiles {
 
   /** Returns the size of the log files that have the entry `from` or later ones. */
   logBytesFrom(from: LogIndex): number {
-    return bytesOf(this.#files.filter(({ lastIndex }) => lastIndex >= from));
+    return totalFileBytes(this.#files.filter(({ lastIndex }) => lastIndex >= from));
   }
 
   /**
@@ -149,7 +149,7 @@ export class ReplacedFiles {
 
   async #scan(name: string): Promise<LogFile | null> {
     const path = this.#pathOf(name);
-    const found = await outcomeOf(() => scanIntactFile(this.#fs, path, this.#owner, () => false));
+    const found = await tryRead(() => scanIntactFile(this.#fs, path, this.#owner, () => false));
     if (found.kind !== "intact" && isDiskFull(found.error)) throw found.error;
     if (found.kind !== "intact" || found.value === null) return null;
     const { header, terms, offsets, end } = found.value;

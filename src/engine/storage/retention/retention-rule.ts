@@ -30,7 +30,7 @@ export interface Hold {
   readonly ifTooLarge: "none" | "oldest" | "newest";
 }
 
-export interface Retention {
+export interface RetentionDecision {
   readonly toDelete: readonly ReplacedFile[];
   /** The holds that lose a file. */
   readonly dropped: readonly Hold[];
@@ -41,7 +41,7 @@ export function applyRetentionRule(
   files: readonly ReplacedFile[],
   holds: readonly Hold[],
   budgetBytes: number,
-): Retention {
+): RetentionDecision {
   const kept = new Set<ReplacedFile>();
   for (const hold of holds) {
     const needed = files.filter((file) => isNeeded(file, hold));
@@ -68,7 +68,7 @@ function fittingFiles(
   budgetBytes: number,
 ): readonly ReplacedFile[] {
   let ownBytes = 0;
-  let allBytes = bytesOf([...kept]);
+  let allBytes = totalFileBytes([...kept]);
   const end = files.findIndex((file) => {
     ownBytes += file.bytes;
     if (!kept.has(file)) allBytes += file.bytes;
@@ -77,6 +77,6 @@ function fittingFiles(
   return end === -1 ? files : files.slice(0, end);
 }
 
-export function bytesOf(files: readonly ReplacedFile[]): number {
+export function totalFileBytes(files: readonly ReplacedFile[]): number {
   return files.reduce((sum, { bytes }) => sum + bytes, 0);
 }

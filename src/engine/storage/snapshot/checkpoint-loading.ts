@@ -1,8 +1,8 @@
 import { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
-import type { FileSum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
+import type { SizeAndChecksum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
-import { corrupted } from "../refusal.ts";
+import { corruptFileError } from "../refusal.ts";
 import {
   BlockingReader,
   type FilePart,
@@ -15,7 +15,7 @@ import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { MovableFile, OpenSegment } from "../values/value-files.ts";
 import { needsReplacement } from "../read-outcome.ts";
-import { isDamage, RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, RaftKvError } from "../../../base/errors.ts";
 
 /** A missing file may come back, so its values count as unreadable, and not as damaged. */
 const NO_FILE: ReadFile = {
@@ -78,10 +78,14 @@ export async function loadCheckpoint(
 ): Promise<readonly OpenSegment[]> {
   const segments = content.segmentList?.segments ?? [];
   if (numbers.length !== segments.length) {
-    throw corrupted(directory, null, "the state file and its checkpoint name different numbers of segments");
+    throw corruptFileError(
+      directory,
+      null,
+      "the state file and its checkpoint name different numbers of segments",
+    );
   }
   const reader = mayBlock ? new BlockingReader() : null;
-  const verify = async (part: FilePart, sum: FileSum): Promise<void> =>
+  const verify = async (part: FilePart, sum: SizeAndChecksum): Promise<void> =>
     reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
@@ -97,7 +101,7 @@ export async function loadCheckpoint(
         segment.markDamaged(error.message);
       };
       const values = await openPart(fs, valuesPath, info.values.size, true).catch(async (error: unknown) => {
-        if (!isDamage(error)) throw error;
+        if (!isCorruptionError(error)) throw error;
         mark(error);
         const rest = await fs.openRead(valuesPath, true);
         return { path: valuesPath, file: rest ?? NO_FILE, start: 0 };

@@ -6,9 +6,9 @@ import { SEGMENT_PARTS, type SegmentPart } from "../../kv/store/value-segment.ts
 import type { MemberId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "./checkpoint-loading.ts";
-import { orClose, type FileSystem, type Lock } from "../fs/file-system.ts";
-import { unusable } from "../refusal.ts";
-import { checkedPieces, openPart, PIECE_BYTES } from "../values/segment-reading.ts";
+import { closeOnError, type FileSystem, type FileLock } from "../fs/file-system.ts";
+import { unusableFileError } from "../refusal.ts";
+import { verifiedChunks, openPart, SEGMENT_CHUNK_BYTES } from "../values/segment-reading.ts";
 import { serverFiles, valueFileName } from "../server-files.ts";
 import { encodeEnd, encodeSection, encodeSnapshotHeader } from "./snapshot-file.ts";
 import { applyWholeLog, readStoppedServer, type StoppedServer } from "../recovery/stopped-server.ts";
@@ -34,10 +34,13 @@ export async function openDirectoryBackup(
   id: MemberId,
 ): Promise<DirectoryBackup> {
   const lock = await lockIfPossible(fs, stateDir, id);
-  const server = await orClose({ close: () => lock.release() }, () => readStoppedServer(fs, stateDir, id));
+  const server = await closeOnError({ close: () => lock.release() }, () =>
+    readStoppedServer(fs, stateDir, id),
+  );
   const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
-  return orClose({ close }, async () => {
-    if (server.last.index === 0) throw unusable(server.files.stateFile, `server ${id} has no data yet`);
+  return closeOnError({ close }, async () => {
+    if (server.last.index === 0)
+      throw unusableFileError(server.files.stateFile, `server ${id} has no data yet`);
     const { state } = await applyWholeLog(fs, server);
     // A backup must be complete. Only --force-new-cluster accepts a lost value.
     const [lost] = state.store.segments.damaged.missing.values();
@@ -55,12 +58,15 @@ export async function openDirectoryBackup(
 }
 
 /** Takes the server's lock, unless the lock file is missing or read-only, as in a copy. No server runs in such a directory. */
-async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<Lock> {
+async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<FileLock> {
   const files = serverFiles(stateDir, id);
-  const none: Lock = { release: async () => {} };
+  const none: FileLock = { release: async () => {} };
   const lock = fs.exists(files.lock) ? await fs.lock(files.lock).catch(() => none) : none;
   if (lock !== null) return lock;
-  throw unusable(files.directory, `server ${id} is running: stop it, or use --address instead of --data-dir`);
+  throw unusableFileError(
+    files.directory,
+    `server ${id} is running: stop it, or use --address instead of --data-dir`,
+  );
 }
 
 async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState): AsyncGenerator<Uint8Array> {
@@ -83,7 +89,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
     }
     yield encodeEnd(sections, checksum);
     for (const segment of frozen.segments ?? []) {
-      for (const part of SEGMENT_PARTS) yield* piecesOf(fs, server, segment, part);
+      for (const part of SEGMENT_PARTS) yield* segmentChunks(fs, server, segment, part);
     }
   } finally {
     frozen.release();
@@ -91,7 +97,7 @@ async function* chunksOf(fs: FileSystem, server: StoppedServer, state: KvState):
 }
 
 /** Yields a segment's keys or values: from its file if the checkpoint has it, or from memory if the log's replay created it. */
-async function* piecesOf(
+async function* segmentChunks(
   fs: FileSystem,
   { files, segments }: StoppedServer,
   { segment, info }: FrozenSegment,
@@ -102,14 +108,14 @@ async function* piecesOf(
   if (filed !== undefined) {
     const source = await openPart(fs, `${files.directory}/${valueFileName(filed.number, part)}`, size);
     try {
-      return yield* checkedPieces(source, info[part], PIECE_BYTES);
+      return yield* verifiedChunks(source, info[part], SEGMENT_CHUNK_BYTES);
     } finally {
       await source.file.close();
     }
   }
-  for (let offset = 0; offset < size; offset += PIECE_BYTES) {
-    const piece = Buffer.allocUnsafe(Math.min(PIECE_BYTES, size - offset));
-    segment[part].readInto(piece, 0, piece.length, offset);
-    yield piece;
+  for (let offset = 0; offset < size; offset += SEGMENT_CHUNK_BYTES) {
+    const chunk = Buffer.allocUnsafe(Math.min(SEGMENT_CHUNK_BYTES, size - offset));
+    segment[part].readInto(chunk, 0, chunk.length, offset);
+    yield chunk;
   }
 }

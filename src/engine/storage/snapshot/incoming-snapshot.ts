@@ -4,14 +4,14 @@ import { SEGMENT_PARTS, type SegmentInfo } from "../../kv/store/value-segment.ts
 import { loadCheckpoint } from "./checkpoint-loading.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { corrupted } from "../refusal.ts";
-import { SumCheck } from "../values/segment-reading.ts";
-import { readSnapshotFile, SnapshotEnd } from "./snapshot-file.ts";
+import { corruptFileError } from "../refusal.ts";
+import { ChecksumVerifier } from "../values/segment-reading.ts";
+import { readSnapshotFile, SnapshotEndDetector } from "./snapshot-file.ts";
 import type { StreamedFile, SnapshotInfo } from "./snapshot-stream.ts";
 import { isSameSnapshot, type IncomingSnapshot, type SnapshotContent } from "../storage.ts";
 import type { OpenSegment, ValueFiles } from "../values/value-files.ts";
 
-export interface Destination {
+export interface SnapshotDestination {
   readonly fs: FileSystem;
   readonly directory: string;
   readonly clusterId: string;
@@ -19,7 +19,7 @@ export interface Destination {
 }
 
 /** A file of a segment that has to be received, and where it begins in the stream. */
-interface Expected extends StreamedFile {
+interface ExpectedFile extends StreamedFile {
   readonly start: number;
 }
 
@@ -32,25 +32,29 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   /** The local file numbers of the segments, in checkpoint order. */
   readonly numbers: number[] = [];
   readonly release: () => Promise<void>;
-  readonly #to: Destination;
+  readonly #destination: SnapshotDestination;
   readonly #file: DraftFile;
-  readonly #end = new SnapshotEnd();
+  readonly #end = new SnapshotEndDetector();
   /** The parsed snapshot file; null until it has been received completely. */
   #content: SnapshotContent | null = null;
   /** The files still to be received, as a stack with the next one at the end. */
-  readonly #expected: Expected[] = [];
-  #current: { readonly file: DraftFile; readonly check: SumCheck } | null = null;
+  readonly #expected: ExpectedFile[] = [];
+  #current: { readonly file: DraftFile; readonly check: ChecksumVerifier } | null = null;
   #loaded: readonly OpenSegment[] = [];
 
-  private constructor(to: Destination, info: SnapshotInfo, file: DraftFile) {
+  private constructor(to: SnapshotDestination, info: SnapshotInfo, file: DraftFile) {
     this.info = info;
-    this.#to = to;
+    this.#destination = to;
     this.#file = file;
     this.release = to.valueFiles.hold(this.numbers);
   }
 
   /** Starts the file at `path`. Rejects with RaftKvError "io" or "diskFull". */
-  static async create(to: Destination, path: string, info: SnapshotInfo): Promise<IncomingSnapshotFile> {
+  static async create(
+    to: SnapshotDestination,
+    path: string,
+    info: SnapshotInfo,
+  ): Promise<IncomingSnapshotFile> {
     return new IncomingSnapshotFile(to, info, await DraftFile.create(to.fs, path));
   }
 
@@ -76,7 +80,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   async append(data: Uint8Array): Promise<void> {
     const start = this.size;
     if (start + data.length > this.info.totalBytes)
-      throw corrupted(this.path, null, "it is longer than announced");
+      throw corruptFileError(this.path, null, "it is longer than announced");
     if (this.#content === null) {
       await this.#file.append(data.subarray(0, this.#end.take(data)));
       if (!this.#end.isReached) return;
@@ -86,8 +90,8 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
       const from = this.size - start;
       if (from >= data.length && next.sum.size > 0) return;
       const { file, check } = (this.#current ??= {
-        file: await DraftFile.create(this.#to.fs, next.path),
-        check: new SumCheck(next.path, next.sum),
+        file: await DraftFile.create(this.#destination.fs, next.path),
+        check: new ChecksumVerifier(next.path, next.sum),
       });
       const bytes = data.subarray(from, from + check.missingBytes);
       check.add(bytes);
@@ -100,8 +104,8 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   }
 
   async finish(): Promise<SnapshotContent> {
-    const { fs, directory, valueFiles } = this.#to;
-    if (this.#content === null) throw corrupted(this.path, null, "the file is empty or cut short");
+    const { fs, directory, valueFiles } = this.#destination;
+    if (this.#content === null) throw corruptFileError(this.path, null, "the file is empty or cut short");
     this.#loaded = await loadCheckpoint(fs, directory, this.#content, this.numbers, 0);
     valueFiles.adopt(this.#loaded);
     return this.#content;
@@ -110,14 +114,14 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   async abandon(): Promise<void> {
     await this.#current?.file.abandon();
     await this.#file.abandon();
-    await this.#to.valueFiles.discard(this.#loaded.map(({ segment }) => segment));
+    await this.#destination.valueFiles.discard(this.#loaded.map(({ segment }) => segment));
     await this.release();
   }
 
   async #readFirstFile(): Promise<void> {
     await this.#file.finish();
-    const content = await readSnapshotFile(this.#to.fs, this.path);
-    if (content.clusterId !== this.#to.clusterId) {
+    const content = await readSnapshotFile(this.#destination.fs, this.path);
+    if (content.clusterId !== this.#destination.clusterId) {
       throw new RaftKvError("failedPrecondition", `${this.path}: belongs to cluster ${content.clusterId}`);
     }
     if (!isSameSnapshot(content.info, this.info)) {
@@ -129,7 +133,7 @@ export class IncomingSnapshotFile implements IncomingSnapshot {
   }
 
   #expect(segments: readonly SegmentInfo[]): void {
-    const { valueFiles } = this.#to;
+    const { valueFiles } = this.#destination;
     let start = this.#file.size;
     for (const info of segments) {
       const found = valueFiles.find(info);

@@ -15,13 +15,13 @@ import { crc32 } from "node:zlib";
 
 import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { defined } from "../../../base/assert.ts";
-import { FIRST_VERSION, tooOld } from "../../kv/cluster-version.ts";
+import { FIRST_VERSION, tooOldError } from "../../kv/cluster-version.ts";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { checksumText, decodeTextRecord, encodeTextRecord } from "../text-record.ts";
-import { corrupted, unusable, wrongFormat } from "../refusal.ts";
+import { corruptFileError, unusableFileError, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
@@ -93,13 +93,13 @@ export function encodeEnd(sections: number, checksum: number): Buffer {
  * "failedPrecondition" if the file does not exist or has another format, and "io".
  */
 export function readSnapshotFile(fs: FileSystem, path: string): Promise<SnapshotContent> {
-  return loadSnapshot(path, chunksOf(fs, path));
+  return loadSnapshot(path, readFileInChunks(fs, path));
 }
 
 /** Yields the content of a file. Throws RaftKvError "failedPrecondition" if it does not exist, and "io". */
-export async function* chunksOf(fs: FileSystem, path: string): AsyncGenerator<Uint8Array> {
+export async function* readFileInChunks(fs: FileSystem, path: string): AsyncGenerator<Uint8Array> {
   const file = await fs.openRead(path);
-  if (file === null) throw unusable(path, "there is no such file");
+  if (file === null) throw unusableFileError(path, "there is no such file");
   try {
     let offset = 0;
     for (let chunk = await file.read(0, CHUNK_BYTES); chunk.length > 0;) {
@@ -136,21 +136,21 @@ export async function loadSnapshot(
       loader = new KvStateLoader(header.position.index);
     } else {
       const wrong = loader?.add(part.section) ?? null;
-      if (wrong !== null) throw corrupted(path, null, wrong);
+      if (wrong !== null) throw corruptFileError(path, null, wrong);
     }
   }
   const { clusterId, position, configuration } = defined(header, "a complete snapshot has a header");
   const state = loader?.finish() ?? null;
-  if (state === null) throw corrupted(path, null, "the state is not complete");
-  const unsupported = tooOld(state.clusterInfo.version);
-  if (unsupported !== null) throw unusable(path, unsupported.message);
+  if (state === null) throw corruptFileError(path, null, "the state is not complete");
+  const unsupported = tooOldError(state.clusterInfo.version);
+  if (unsupported !== null) throw unusableFileError(path, unsupported.message);
   const [file, segmentList] = [{ size: totalBytes, checksum }, loader?.segmentList ?? null];
   const info = snapshotInfoOf(position, file, segmentList?.segments ?? []);
   return { clusterId, info, configuration, state, segmentList, file };
 }
 
 /** Finds the end of the snapshot file in a stream that continues with segments. */
-export class SnapshotEnd {
+export class SnapshotEndDetector {
   /** The beginning of the current line. */
   #start = "";
   #isReached = false;
@@ -187,19 +187,19 @@ export async function* decodeSnapshot(
 ): AsyncGenerator<SnapshotPart> {
   let [sections, checksum] = [0, 0];
   let isComplete = false;
-  for await (const { offset, line } of readLines(path, chunks)) {
-    if (isComplete) throw corrupted(path, offset, "the file should end here");
+  for await (const { offset, line } of readLinesWithOffsets(path, chunks)) {
+    if (isComplete) throw corruptFileError(path, offset, "the file should end here");
     const json = decodeTextRecord(line, 0, line.length - 1);
     if (json === null) {
       const what =
         offset === 0 ? "this is not a snapshot, or its first line is damaged" : "this line is damaged";
-      throw corrupted(path, offset, what);
+      throw corruptFileError(path, offset, what);
     }
     if (offset === 0) {
       yield { kind: "header", header: decodeHeader(path, json) };
     } else if (json.startsWith(END)) {
       if (!encodeEnd(sections, checksum).equals(line)) {
-        throw corrupted(path, offset, "lines before this one are missing, repeated or swapped");
+        throw corruptFileError(path, offset, "lines before this one are missing, repeated or swapped");
       }
       isComplete = true;
     } else {
@@ -208,7 +208,7 @@ export async function* decodeSnapshot(
     }
     checksum = crc32(line, checksum);
   }
-  if (!isComplete) throw corrupted(path, null, "the file is empty or cut short");
+  if (!isComplete) throw corruptFileError(path, null, "the file is empty or cut short");
 }
 
 /** Parses and fully validates the header, because any client that knows the protocol can send a snapshot. */
@@ -217,12 +217,12 @@ function decodeHeader(path: string, json: string): SnapshotHeader {
   const format = formatShape().safeParse(value).data?.format ?? FORMAT;
   if (format < FORMAT || format > NEWEST_FORMAT) throw wrongFormat(path, format, NEWEST_FORMAT);
   const header = headerShape().safeParse(value);
-  if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
+  if (!header.success) throw corruptFileError(path, 0, "this is not the header of a snapshot");
   return header.data;
 }
 
 /** Yields each line with its newline, and where it starts. */
-export async function* readLines(
+export async function* readLinesWithOffsets(
   path: string,
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ readonly offset: number; readonly line: Buffer }> {
@@ -240,12 +240,12 @@ export async function* readLines(
       length += end - start;
       start = end;
       if (length > MAX_LINE_BYTES)
-        throw corrupted(path, offset, `this line has more than ${MAX_LINE_BYTES} bytes`);
+        throw corruptFileError(path, offset, `this line has more than ${MAX_LINE_BYTES} bytes`);
       if (newline === -1) continue;
       yield { offset, line: pieces.length === 1 ? piece : Buffer.concat(pieces, length) };
       offset += length;
       [pieces, length] = [[], 0];
     }
   }
-  if (length > 0) throw corrupted(path, offset, "the file ends within this line");
+  if (length > 0) throw corruptFileError(path, offset, "the file ends within this line");
 }

@@ -5,10 +5,10 @@
 import { defined } from "../../../base/assert.ts";
 import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../../kv/store/value-segment.ts";
+import { SEGMENT_PARTS, type SizeAndChecksum, type SegmentInfo } from "../../kv/store/value-segment.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { openPart, SumCheck, type FilePart } from "../values/segment-reading.ts";
+import { openPart, ChecksumVerifier, type FilePart } from "../values/segment-reading.ts";
 import { checksumText } from "../text-record.ts";
 
 /** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
@@ -29,12 +29,12 @@ export interface SnapshotSource {
 
 export interface StreamedFile {
   readonly path: string;
-  readonly sum: FileSum;
+  readonly sum: SizeAndChecksum;
 }
 
 export function snapshotInfoOf(
   position: SnapshotPosition,
-  file: FileSum,
+  file: SizeAndChecksum,
   segments: readonly SegmentInfo[],
 ): SnapshotInfo {
   let { size: totalBytes, checksum } = file;
@@ -54,8 +54,8 @@ export class SnapshotStream implements SnapshotSource {
   readonly #release: () => Promise<void>;
   readonly #onDamage: (path: string, error: unknown) => void;
   readonly #onFirstDamaged: () => Promise<void>;
-  readonly #firstCheck: SumCheck;
-  #open: { readonly number: number; readonly part: FilePart; readonly check: SumCheck } | null = null;
+  readonly #firstCheck: ChecksumVerifier;
+  #open: { readonly number: number; readonly part: FilePart; readonly check: ChecksumVerifier } | null = null;
   #lastRead: Promise<unknown> = Promise.resolve();
 
   /**
@@ -78,7 +78,7 @@ export class SnapshotStream implements SnapshotSource {
     this.#release = release;
     this.#onDamage = onDamage;
     this.#onFirstDamaged = onFirstDamaged;
-    this.#firstCheck = new SumCheck(first.path, defined(files[0], "a snapshot has a file").sum);
+    this.#firstCheck = new ChecksumVerifier(first.path, defined(files[0], "a snapshot has a file").sum);
   }
 
   read(offset: number, maxBytes: number): Promise<Uint8Array> {
@@ -89,21 +89,21 @@ export class SnapshotStream implements SnapshotSource {
 
   async close(): Promise<void> {
     await this.#lastRead;
-    await this.#leave();
+    await this.#closeCurrentFile();
     await this.#first.file.close();
     await this.#release();
   }
 
   async #read(offset: number, maxBytes: number): Promise<Uint8Array> {
-    const pieces: Uint8Array[] = [];
+    const chunks: Uint8Array[] = [];
     let start = 0;
     for (const [number, file] of this.#files.entries()) {
       const from = Math.max(offset, start) - start;
       const length = Math.min(offset + maxBytes - start, file.sum.size) - from;
-      if (length > 0) pieces.push(await this.#readFile(number, file, from, length));
+      if (length > 0) chunks.push(await this.#readFile(number, file, from, length));
       start += file.sum.size;
     }
-    return pieces.length === 1 && pieces[0] !== undefined ? pieces[0] : Buffer.concat(pieces);
+    return chunks.length === 1 && chunks[0] !== undefined ? chunks[0] : Buffer.concat(chunks);
   }
 
   async #readFile(
@@ -115,11 +115,11 @@ export class SnapshotStream implements SnapshotSource {
     if (number === 0) return this.#readFirst(from, length);
     try {
       if (this.#open?.number !== number) {
-        await this.#leave();
+        await this.#closeCurrentFile();
         this.#open = {
           number,
           part: await openPart(this.#fs, path, sum.size),
-          check: new SumCheck(path, sum),
+          check: new ChecksumVerifier(path, sum),
         };
       }
       const { part, check } = this.#open;
@@ -143,7 +143,7 @@ export class SnapshotStream implements SnapshotSource {
     }
   }
 
-  async #leave(): Promise<void> {
+  async #closeCurrentFile(): Promise<void> {
     const open = this.#open;
     this.#open = null;
     await open?.part.file.close();

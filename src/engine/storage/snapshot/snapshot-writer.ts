@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import type { FileSum } from "../../kv/store/value-segment.ts";
+import type { SizeAndChecksum } from "../../kv/store/value-segment.ts";
 import { encodeEnd, encodeSnapshotHeader, encodeSection, type SnapshotHeader } from "./snapshot-file.ts";
 
 /** Writes a snapshot file (snapshot-file.ts) of this server's own state. Its methods are those of SnapshotWriter. */
@@ -12,7 +12,7 @@ export class SnapshotFileWriter {
   #sections = 0;
   /** The CRC-32 of all bytes written so far. */
   #checksum = 0;
-  #sum: FileSum | null = null;
+  #sum: SizeAndChecksum | null = null;
 
   private constructor(file: DraftFile) {
     this.#file = file;
@@ -35,7 +35,7 @@ export class SnapshotFileWriter {
   }
 
   /** The size and checksum of the finished file. */
-  get sum(): FileSum {
+  get sum(): SizeAndChecksum {
     return defined(this.#sum, "the snapshot is finished");
   }
 

@@ -1,4 +1,4 @@
-import { VanishedFileError, type Appended, type AppendFile } from "../fs/file-system.ts";
+import { VanishedFileError, type AppendData, type AppendFile } from "../fs/file-system.ts";
 
 /** A file of a segment that is open for appending. Its syncs run beside the appends, one after the other. */
 export class GrowingFile {
@@ -21,7 +21,7 @@ export class GrowingFile {
     return this.#isClosed ? 0 : this.size - this.#sizeAtLastSync;
   }
 
-  append(data: Appended): Promise<void> {
+  append(data: AppendData): Promise<void> {
     return this.#file.append(data);
   }
 

@@ -1,5 +1,5 @@
 import type { FileSystem } from "../fs/file-system.ts";
-import { openPart, PIECE_BYTES, SumCheck } from "./segment-reading.ts";
+import { openPart, SEGMENT_CHUNK_BYTES, ChecksumVerifier } from "./segment-reading.ts";
 import type { StreamedFile } from "../snapshot/snapshot-stream.ts";
 
 /** Reads the files of all segments a chunk at a time, to find damage in data that no client reads. */
@@ -8,7 +8,7 @@ export class Scrubber {
   readonly #onError: (path: string, error: unknown) => boolean;
   /** The files left in this pass, as a stack with the next one at the end. */
   #files: StreamedFile[] = [];
-  #check: SumCheck | null = null;
+  #check: ChecksumVerifier | null = null;
 
   /** `onError` returns whether it has dealt with the error. Then the pass goes on with the next file. */
   constructor(fs: FileSystem, onError: (path: string, error: unknown) => boolean) {
@@ -22,10 +22,10 @@ export class Scrubber {
    */
   async step(named: readonly StreamedFile[]): Promise<boolean> {
     if (this.#files.length === 0) this.#files = named.toReversed();
-    for (let left = PIECE_BYTES; left > 0;) {
+    for (let left = SEGMENT_CHUNK_BYTES; left > 0;) {
       const next = this.#files.at(-1);
       if (next === undefined) break;
-      const check = (this.#check ??= new SumCheck(next.path, next.sum));
+      const check = (this.#check ??= new ChecksumVerifier(next.path, next.sum));
       try {
         if (named.some(({ path }) => path === next.path)) {
           const { file } = await openPart(this.#fs, next.path, next.sum.size);

@@ -18,9 +18,9 @@ import {
 import { DraftFile } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { GrowingFile } from "./growing-file.ts";
-import { openPart, PIECE_BYTES, spoolFileOf, type FilePart, verifyPart } from "./segment-reading.ts";
+import { openPart, SEGMENT_CHUNK_BYTES, spoolFileOf, type FilePart, verifyPart } from "./segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
-import { needsReplacement, outcomeOf } from "../read-outcome.ts";
+import { needsReplacement, tryRead } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { ReplacedFiles } from "../retention/replaced-files.ts";
 
@@ -31,7 +31,7 @@ export interface OpenSegment {
   readonly values: FilePart;
 }
 
-interface Filed {
+interface SegmentFiles {
   readonly number: number;
   values: FilePart | null;
   /**
@@ -45,20 +45,20 @@ interface Filed {
 export class ValueFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
-  readonly #filed = new Map<ValueSegment, Filed>();
+  readonly #segmentFiles = new Map<ValueSegment, SegmentFiles>();
   readonly #replaced: ReplacedFiles | undefined;
   readonly #onDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /** The numbers of collected segments whose damage has cost a value. */
-  readonly #unreplaced = new Set<number>();
+  readonly #withLostValues = new Set<number>();
   /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
   readonly #damaged = new Set<number>();
   /** The sizes of closed segments whose files are not deleted yet, by segment number. */
   readonly #closedBytes = new Map<number, Record<SegmentPart, number>>();
-  #named: readonly number[];
+  #referenced: readonly number[];
   readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
-  #hasNewNames = false;
+  #needsDirectorySync = false;
   /** The tail of the queue that serializes file operations. It never rejects. */
   #lastStep: Promise<unknown> = Promise.resolve();
 
@@ -74,9 +74,9 @@ export class ValueFiles {
     this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
-    this.#named = named.map(({ number }) => number);
-    this.#onDisk = new Set(this.#named);
-    this.#nextNumber = this.#named.reduce((highest, number) => Math.max(highest, number), 0) + 1;
+    this.#referenced = named.map(({ number }) => number);
+    this.#onDisk = new Set(this.#referenced);
+    this.#nextNumber = this.#referenced.reduce((highest, number) => Math.max(highest, number), 0) + 1;
     this.adopt(named);
   }
 
@@ -88,7 +88,7 @@ export class ValueFiles {
   adopt(segments: readonly OpenSegment[]): void {
     for (const { number, segment, values } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
-      this.#filed.set(segment, { number, values, appenders: {}, syncedBytes });
+      this.#segmentFiles.set(segment, { number, values, appenders: {}, syncedBytes });
       segment.values.file = spoolFileOf(values);
     }
   }
@@ -96,7 +96,7 @@ export class ValueFiles {
   /** Marks the file's segment for garbage collection if `error` means damage. Returns whether it does. */
   reportDamage(path: string, error: unknown): boolean {
     if (!needsReplacement(error)) return false;
-    for (const [segment, { number }] of this.#filed) {
+    for (const [segment, { number }] of this.#segmentFiles) {
       const part = SEGMENT_PARTS.find((each) => this.pathOf(number, each) === path);
       if (part !== undefined) segment.markDamaged(error.message, part);
     }
@@ -117,19 +117,19 @@ export class ValueFiles {
   }
 
   /** Records which segments the state file now lists. */
-  named(numbers: readonly number[]): void {
-    this.#named = numbers;
+  setReferenced(numbers: readonly number[]): void {
+    this.#referenced = numbers;
   }
 
   /** Returns the number of durable files with the content that `info` describes; null if there are none. */
   find(info: SegmentInfo): number | null {
-    for (const [segment, { number, syncedBytes }] of this.#filed) {
+    for (const [segment, { number, syncedBytes }] of this.#segmentFiles) {
       const isSame = (part: SegmentPart): boolean =>
         segment[part].size === info[part].size &&
         syncedBytes[part] === info[part].size &&
         segment[part].checksum === info[part].checksum;
       if (segment.damage !== null) continue;
-      if (segment.isSealed && this.#named.includes(number) && SEGMENT_PARTS.every(isSame)) return number;
+      if (segment.isSealed && this.#referenced.includes(number) && SEGMENT_PARTS.every(isSame)) return number;
     }
     return null;
   }
@@ -149,7 +149,7 @@ export class ValueFiles {
 
   /** Implements Storage.writeBack. It is not queued, because values pile up in memory while a spill waits. */
   async writeBack(minBytes: number): Promise<void> {
-    const files = [...this.#filed.values()].flatMap(({ appenders }) => Object.values(appenders));
+    const files = [...this.#segmentFiles.values()].flatMap(({ appenders }) => Object.values(appenders));
     for (const file of files) if (file.dirtyBytes >= minBytes) await file.writeBack();
   }
 
@@ -163,8 +163,8 @@ export class ValueFiles {
         numbers.push(filed.number);
         for (const part of SEGMENT_PARTS) await this.#sync(segment, filed, part, info[part].size);
       }
-      if (this.#hasNewNames) await this.#fs.syncDirectory(this.#directory);
-      this.#hasNewNames = false;
+      if (this.#needsDirectorySync) await this.#fs.syncDirectory(this.#directory);
+      this.#needsDirectorySync = false;
     }).finally(release);
   }
 
@@ -177,15 +177,15 @@ export class ValueFiles {
   close(keepsValues = false): Promise<void> {
     return this.#enqueue(async () => {
       this.#onDisk.clear();
-      if (!keepsValues) await this.#close([...this.#filed.keys()]);
+      if (!keepsValues) await this.#close([...this.#segmentFiles.keys()]);
     });
   }
 
   /** Whether any segment in the store or in the state file is damaged. */
   get hasDamage(): boolean {
     return (
-      this.#filed.keys().some(({ damage }) => damage !== null) ||
-      this.#named.some((number) => this.#damaged.has(number))
+      this.#segmentFiles.keys().some(({ damage }) => damage !== null) ||
+      this.#referenced.some((number) => this.#damaged.has(number))
     );
   }
 
@@ -196,18 +196,18 @@ export class ValueFiles {
   }
 
   /** Writes full chunks, and everything that `info` covers. */
-  async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<Filed> {
-    let filed = this.#filed.get(segment);
+  async #write(segment: ValueSegment, info: SegmentInfo | null): Promise<SegmentFiles> {
+    let filed = this.#segmentFiles.get(segment);
     if (filed === undefined) {
       assert(
         segment.keys.writtenBytes + segment.values.writtenBytes === 0,
         "a closed segment is not written",
       );
       filed = { number: this.newNumber(), values: null, appenders: {}, syncedBytes: { keys: 0, values: 0 } };
-      this.#filed.set(segment, filed);
+      this.#segmentFiles.set(segment, filed);
     }
     if (filed.values === null) {
-      this.#hasNewNames = true;
+      this.#needsDirectorySync = true;
       for (const part of SEGMENT_PARTS)
         filed.appenders[part] ??= new GrowingFile(await this.#fs.openAppend(this.pathOf(filed.number, part)));
       filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0, true);
@@ -218,12 +218,17 @@ export class ValueFiles {
       if (file === undefined) continue;
       const bytes = spool.unwritten(end);
       // A full disk may accept part of the bytes, so record the file's size after a failure too.
-      if (bytes.length > 0) await file.append(bytes).finally(() => spool.wrote(file.size));
+      if (bytes.length > 0) await file.append(bytes).finally(() => spool.markWritten(file.size));
     }
     return filed;
   }
 
-  async #sync(segment: ValueSegment, filed: Filed, part: SegmentPart, neededBytes: number): Promise<void> {
+  async #sync(
+    segment: ValueSegment,
+    filed: SegmentFiles,
+    part: SegmentPart,
+    neededBytes: number,
+  ): Promise<void> {
     const file = filed.appenders[part];
     if (file === undefined) return;
     if (filed.syncedBytes[part] < neededBytes) {
@@ -238,13 +243,13 @@ export class ValueFiles {
 
   async #close(segments: readonly ValueSegment[]): Promise<void> {
     for (const segment of segments) {
-      const filed = this.#filed.get(segment);
-      if (filed?.values && segment.hasLostValues && !(await isAsWritten(segment, filed.values)))
-        this.#unreplaced.add(filed.number);
+      const filed = this.#segmentFiles.get(segment);
+      if (filed?.values && segment.hasLostValues && !(await isValuesFileIntact(segment, filed.values)))
+        this.#withLostValues.add(filed.number);
       if (filed !== undefined && segment.damage !== null) this.#damaged.add(filed.number);
       if (filed !== undefined)
         this.#closedBytes.set(filed.number, { keys: segment.keys.size, values: segment.values.size });
-      this.#filed.delete(segment);
+      this.#segmentFiles.delete(segment);
       for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
     }
     if (segments.length > 0) await this.#sweep();
@@ -260,9 +265,13 @@ export class ValueFiles {
 
   async #sweep(): Promise<void> {
     const held = [...this.#holds].flatMap(({ numbers }) => numbers);
-    const used = new Set([...this.#named, ...held, ...[...this.#filed.values()].map(({ number }) => number)]);
+    const used = new Set([
+      ...this.#referenced,
+      ...held,
+      ...[...this.#segmentFiles.values()].map(({ number }) => number),
+    ]);
     for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
-      if (this.#unreplaced.has(number))
+      if (this.#withLostValues.has(number))
         await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
       else for (const part of SEGMENT_PARTS) await this.#remove(number, part);
       this.#onDisk.delete(number);
@@ -272,8 +281,8 @@ export class ValueFiles {
 }
 
 /** Resolves to whether a values file matches its checksum. If so, its lost values were already damaged in an earlier segment. */
-async function isAsWritten({ values }: ValueSegment, part: FilePart): Promise<boolean> {
-  return (await outcomeOf(() => verifyPart(part, values))).kind === "intact";
+async function isValuesFileIntact({ values }: ValueSegment, part: FilePart): Promise<boolean> {
+  return (await tryRead(() => verifyPart(part, values))).kind === "intact";
 }
 
 /** A file of a sealed segment, which a restore has written for a new server. */
@@ -288,7 +297,7 @@ export async function copySegments(
   directory: string,
   frozen: readonly FrozenSegment[],
 ): Promise<readonly number[]> {
-  const piece = Buffer.allocUnsafe(PIECE_BYTES);
+  const chunk = Buffer.allocUnsafe(SEGMENT_CHUNK_BYTES);
   for (const [at, { segment, info }] of frozen.entries()) {
     for (const part of SEGMENT_PARTS) {
       const path = `${directory}/${valueFileName(at + 1, part)}`;
@@ -297,9 +306,9 @@ export async function copySegments(
       const file = await DraftFile.create(fs, path);
       try {
         while (file.size < info[part].size) {
-          const length = Math.min(piece.length, info[part].size - file.size);
-          segment[part].readInto(piece, 0, length, file.size);
-          await file.append(piece.subarray(0, length));
+          const length = Math.min(chunk.length, info[part].size - file.size);
+          segment[part].readInto(chunk, 0, length, file.size);
+          await file.append(chunk.subarray(0, length));
         }
         await file.finish();
       } catch (error) {

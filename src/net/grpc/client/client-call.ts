@@ -1,11 +1,11 @@
 /** The client's end of one gRPC call. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import type { Connection } from "../http2/connection.ts";
+import type { Http2Connection } from "../http2/connection.ts";
 import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import type { Pacer } from "../http2/pacer.ts";
-import { valueOf } from "../http2/request-head.ts";
+import { headerValue } from "../http2/request-head.ts";
 import type { SharedContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
@@ -19,7 +19,7 @@ import {
 } from "../status.ts";
 import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
 
-export interface CallOptions {
+export interface GrpcCallOptions {
   /** After this time the call ends with DEADLINE_EXCEEDED. Infinity: never. */
   readonly timeoutMs: number;
   /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
@@ -56,7 +56,7 @@ export class ClientCall implements StreamListener {
   /** The size of the last message that was sent. */
   lastMessageBytes = 0;
   readonly #handler: ResponseHandler;
-  readonly #options: CallOptions;
+  readonly #options: GrpcCallOptions;
   readonly #maxMessageBytes: number;
   readonly #onTimeout: (call: ClientCall) => void;
   readonly #deadlineMs: number;
@@ -78,7 +78,7 @@ export class ClientCall implements StreamListener {
   /** `onTimeout` is called when the deadline has passed, before the handler. */
   constructor(
     handler: ResponseHandler,
-    options: CallOptions,
+    options: GrpcCallOptions,
     maxMessageBytes: number,
     onTimeout: (call: ClientCall) => void,
   ) {
@@ -144,7 +144,7 @@ export class ClientCall implements StreamListener {
   }
 
   /** Sends the call over a connection that can open a stream. */
-  start(connection: Connection, fixed: FixedFields): void {
+  start(connection: Http2Connection, fixed: FixedFields): void {
     const stream = connection.open(this);
     this.#stream = stream;
     this.#pacer = connection.outbox.pacer;
@@ -175,7 +175,7 @@ export class ClientCall implements StreamListener {
 
   /** Reopens the flow-control window after the received messages have been handled. */
   allowMore(): void {
-    this.#stream?.allow();
+    this.#stream?.replenishWindow();
   }
 
   /** Asks the handler again whether it `admits` the message that is arriving. */
@@ -186,10 +186,10 @@ export class ClientCall implements StreamListener {
   headers(fields: readonly HeaderField[], isLast: boolean): void {
     if (this.#isOver || this.#stream === null) return;
     if (isLast) return this.#handleTrailers(fields);
-    const httpStatus = valueOf(fields, ":status") ?? "missing";
+    const httpStatus = headerValue(fields, ":status") ?? "missing";
     // 100 to 199 come before the real headers, and mean nothing for gRPC.
     if (httpStatus.startsWith("1")) return;
-    const isGrpc = valueOf(fields, "content-type")?.startsWith("application/grpc") === true;
+    const isGrpc = headerValue(fields, "content-type")?.startsWith("application/grpc") === true;
     if (httpStatus !== "200" || !isGrpc) return this.fail(fromHttpStatus(httpStatus));
     this.#headers = fields;
     this.#reader = new MessageReader(this.#stream, this.#maxMessageBytes, this.#handler);
@@ -225,27 +225,27 @@ export class ClientCall implements StreamListener {
   #handleTrailers(fields: readonly HeaderField[]): void {
     this.#trailers = fields;
     const isCut = (this.#reader?.partialBytes ?? 0) > 0;
-    this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnprocessed: false });
+    this.#end({ error: errorOf(fields) ?? (isCut ? TRUNCATED_RESPONSE : null), isUnprocessed: false });
     // The server responded before the request was complete, so stop sending it.
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
 
   /** Extends the deadline if the server has read paced data within the timeout. Returns whether it did. */
-  #extend(): boolean {
+  #extendDeadline(): boolean {
     const pacer = this.#pacer;
     if (pacer === null) return false;
     const remainingMs = pacer.silentFromMs + this.#options.timeoutMs - performance.now();
     if (remainingMs <= 0) return false;
     if (this.isDrained) {
       this.#pacedEnd = Math.min(this.#pacedEnd, pacer.sentBytes);
-      if (pacer.hasTaken(this.#pacedEnd)) this.#pacer = null;
+      if (pacer.isAcked(this.#pacedEnd)) this.#pacer = null;
     }
     this.#timer = setTimeout(() => this.#expire(), remainingMs);
     return true;
   }
 
   #expire(): void {
-    if (this.#extend()) return;
+    if (this.#extendDeadline()) return;
     this.#onTimeout(this);
     this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
   }
@@ -259,16 +259,16 @@ export class ClientCall implements StreamListener {
 }
 
 const NO_CONTENT = Buffer.alloc(0);
-const CUT_ANSWER = new GrpcError(STATUS.internal, "the answer ended within a message");
+const TRUNCATED_RESPONSE = new GrpcError(STATUS.internal, "the answer ended within a message");
 
 /** Returns null if the trailers report success. */
 function errorOf(trailers: readonly HeaderField[]): GrpcError | null {
-  const status = valueOf(trailers, "grpc-status");
+  const status = headerValue(trailers, "grpc-status");
   if (status === "0") return null;
-  if (status === null) return fromHttpStatus(valueOf(trailers, ":status") ?? "missing");
-  const message = decodeStatusMessage(valueOf(trailers, "grpc-message") ?? "");
+  if (status === null) return fromHttpStatus(headerValue(trailers, ":status") ?? "missing");
+  const message = decodeStatusMessage(headerValue(trailers, "grpc-message") ?? "");
   const kept = trailers.filter(({ name }) => name === DATA_LOSS_TRAILER);
-  return new GrpcError(parseStatus(status), message, kept, valueOf(trailers, REASON_TRAILER) ?? "");
+  return new GrpcError(parseStatus(status), message, kept, headerValue(trailers, REASON_TRAILER) ?? "");
 }
 
 function parseStatus(text: string): number {

@@ -13,7 +13,7 @@ import {
 } from "../tls/tls-admission.ts";
 import { presentedChain, verifiedChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
-import { breaksProtocol, hasLeft, libraryError, peerCertificate } from "../tls/tls-socket.ts";
+import { isTlsProtocolError, isConnectionReset, libraryError, peerCertificate } from "../tls/tls-socket.ts";
 
 export interface ClientTls {
   readonly credentials: TlsCredentials;
@@ -32,7 +32,7 @@ export interface ClientTls {
 const PROTOCOLS = Buffer.from("\x02h2", "latin1");
 
 /** How long to dial a server in plaintext after it turned out not to speak TLS. */
-const PLAIN_MS = 1000;
+const PLAINTEXT_FALLBACK_MS = 1000;
 
 /** For each address, the `performance.now()` time until which it is dialed in plaintext. */
 const plainUntilMs = new Map<string, number>();
@@ -78,15 +78,15 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   const fail = (connection: TcpSocket, error: Error): void => {
     if (connection.destroyed) return;
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
-      plainUntilMs.set(address, performance.now() + PLAIN_MS);
+      plainUntilMs.set(address, performance.now() + PLAINTEXT_FALLBACK_MS);
     else tls.onFailure?.(address, socketProblem(error));
     connection.failed(new TlsError(error.message, { cause: error }));
   };
   return {
     handshake(socket, isAccepted, error) {
       // Bun also reports a complete handshake as a failure, if it finds the name of the server wrong.
-      if (!isAccepted && (error === null || hasLeft(error))) return socket.data.destroy();
-      if (error !== null && breaksProtocol(error)) return fail(socket.data, error);
+      if (!isAccepted && (error === null || isConnectionReset(error))) return socket.data.destroy();
+      if (error !== null && isTlsProtocolError(error)) return fail(socket.data, error);
       const refusal = serverRefusal(
         peerCertificate(socket),
         libraryError(socket.authorized, error),
@@ -100,7 +100,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
       if (!data.destroyed) data.emit("data", bytes);
     },
     error(socket, error) {
-      if (breaksProtocol(error)) fail(socket.data, error);
+      if (isTlsProtocolError(error)) fail(socket.data, error);
       else setImmediate(() => raise(error));
     },
   };

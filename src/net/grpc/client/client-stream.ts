@@ -1,4 +1,4 @@
-import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "./client-call.ts";
+import type { CallEnd, GrpcCallOptions, ClientCall, ResponseHandler } from "./client-call.ts";
 import type { GrpcClient } from "./client.ts";
 import { MessageStream } from "../message-stream.ts";
 
@@ -7,7 +7,7 @@ export class ClientStream extends MessageStream implements ResponseHandler {
   readonly call: ClientCall;
   #end: CallEnd | null = null;
 
-  constructor(client: GrpcClient, path: string, options: CallOptions) {
+  constructor(client: GrpcClient, path: string, options: GrpcCallOptions) {
     super();
     this.call = client.call(path, options, this);
   }

@@ -1,15 +1,15 @@
 /** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import type { CallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
 import { openPlain } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
-import { socketConnector, type ConnectionSettings } from "./socket-connection.ts";
+import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
 import type { Metadata } from "../metadata.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-export interface GrpcClientOptions extends ConnectionSettings {
+export interface GrpcClientOptions extends GrpcConnectionSettings {
   /** Connects to the address, unless the client is given a connector. Default: without TLS. */
   readonly open?: (address: string) => ByteStream;
   /** Returns metadata for all calls on a connection that has just been made to this address. */
@@ -39,7 +39,7 @@ export class GrpcClient {
   /** Cancels the connection attempt in progress. Null if there is none. */
   #cancelAttempt: (() => void) | null = null;
   /** Why the last attempt has failed. */
-  #problem = "";
+  #lastDialError = "";
   #failedAttempts = 0;
   #pauseEndsAtMs = 0;
   /** Calls that wait for a connection or a free stream, with their method paths. */
@@ -64,7 +64,7 @@ export class GrpcClient {
    * Begins a call. It waits for a connection that is being made; right after a failed attempt it ends with UNAVAILABLE.
    * `path` is "/package.Service/Method".
    */
-  call(path: string, options: CallOptions, handler: ResponseHandler): ClientCall {
+  call(path: string, options: GrpcCallOptions, handler: ResponseHandler): ClientCall {
     const call = this.#connector.newCall(handler, options, this.#onTimeout);
     if (this.#connection?.canOpen === true) {
       this.#connection.start(call, path);
@@ -105,7 +105,7 @@ export class GrpcClient {
   #connect(): void {
     if (this.#cancelAttempt !== null) return;
     if (this.#isClosed) return this.#failSoon(CLOSED);
-    if (this.#connector.nowMs() < this.#pauseEndsAtMs) return this.#failSoon(this.#problem);
+    if (this.#connector.nowMs() < this.#pauseEndsAtMs) return this.#failSoon(this.#lastDialError);
     const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
     this.#cancelAttempt = this.#connector.connect(timeoutMs, (outcome) => {
       this.#cancelAttempt = null;
@@ -119,8 +119,8 @@ export class GrpcClient {
     this.#connection = connection;
     connection.assign({
       metadata: this.#options.metadata?.(connection.address) ?? [],
-      onRoom: () => this.#startWaiting(),
-      onDraining: () => this.#left(connection),
+      onStreamFreed: () => this.#startWaiting(),
+      onDraining: () => this.#retireConnection(connection),
       onTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
     });
     this.#failedAttempts = 0;
@@ -131,12 +131,12 @@ export class GrpcClient {
   #attemptFailed(reason: string): void {
     this.#failedAttempts += 1;
     this.#pauseEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
-    this.#problem = `cannot reach ${this.address}: ${reason}`;
-    if (this.#connection === null) this.#failWaiting(this.#problem);
+    this.#lastDialError = `cannot reach ${this.address}: ${reason}`;
+    if (this.#connection === null) this.#failWaiting(this.#lastDialError);
   }
 
   /** Stops using a connection that is draining, and reconnects if calls are waiting. */
-  #left(connection: ClientConnection): void {
+  #retireConnection(connection: ClientConnection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
     if (this.#waiting.size > 0) this.#connect();

@@ -1,7 +1,7 @@
 /** What a client needs of its connections. The simulator has connections without sockets and HTTP/2. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Metadata } from "../metadata.ts";
-import type { CallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
+import type { GrpcCallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
 
 export interface ConnectFailure {
   /** "refused": no process listens, or it has closed the connection. "silent": nothing has answered. */
@@ -17,7 +17,7 @@ export interface ConnectionUser {
   /** Metadata attached to every call on the connection. */
   readonly metadata: Metadata;
   /** Called when a call has ended, so that a waiting call can take its stream slot. */
-  readonly onRoom: () => void;
+  readonly onStreamFreed: () => void;
   /** Called when the connection stops accepting new calls. */
   readonly onDraining: () => void;
   /** Called when a multiplexed call times out. */
@@ -54,7 +54,11 @@ export interface Connector {
   nowMs(): number;
   /** Calls `action` in a later turn. */
   defer(action: () => void): void;
-  newCall(handler: ResponseHandler, options: CallOptions, onTimeout: (call: ClientCall) => void): ClientCall;
+  newCall(
+    handler: ResponseHandler,
+    options: GrpcCallOptions,
+    onTimeout: (call: ClientCall) => void,
+  ): ClientCall;
   /** Calls `done` in a later turn, with a connection or the reason why there is none. Returns a function that gives up without that call. */
   connect(timeoutMs: number, done: (outcome: ClientConnection | string) => void): () => void;
 }

@@ -1,8 +1,8 @@
 /** The client's end of a stream of multiplexed calls (../multiplexing.ts). */
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import { part } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/part.ts";
 import { SequenceMap } from "../../../base/sequence-map.ts";
-import type { Connection } from "../http2/connection.ts";
+import type { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { PREFIX_BYTES } from "../message.ts";
 import { decodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
@@ -11,12 +11,12 @@ import { MAX_TIMER_MS } from "../timeout.ts";
 import {
   ClientCall,
   type CallEnd,
-  type CallOptions,
+  type GrpcCallOptions,
   type ResponseHandler,
   type UnaryDone,
 } from "./client-call.ts";
 
-const OPTIONS: CallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED, "1"]] };
+const OPTIONS: GrpcCallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED, "1"]] };
 const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
 /** Call ids wrap at 30 bits to stay unboxed integers. No call remains in flight long enough for its id to be reused. */
 const ID_MASK = 2 ** 30 - 1;
@@ -31,7 +31,7 @@ interface PendingCall {
 }
 
 export class Multiplexer implements ResponseHandler {
-  readonly #connection: Connection;
+  readonly #connection: Http2Connection;
   readonly #stream: ClientCall;
   readonly #onTimeout: (sentAtMs: number) => void;
   readonly #pending = new SequenceMap<PendingCall>();
@@ -45,7 +45,7 @@ export class Multiplexer implements ResponseHandler {
 
   /** The connection must be able to open a stream. `onTimeout` is called when the deadline of a call has passed, before its `done`. */
   constructor(
-    connection: Connection,
+    connection: Http2Connection,
     fields: FixedFields,
     maxMessageBytes: number,
     onTimeout: (sentAtMs: number) => void,
@@ -101,7 +101,7 @@ export class Multiplexer implements ResponseHandler {
     const call = this.#pending.get(message.readUInt32BE(0));
     if (call === undefined) return;
     const status = message.readUInt8(ID_BYTES);
-    const content = part(message, ID_BYTES + 1, message.length);
+    const content = sliceOrCopy(message, ID_BYTES + 1, message.length);
     if (status === STATUS.ok) this.#finish(call, content, SUCCESS);
     else this.#finish(call, null, { error: decodeError(status, content), isUnprocessed: false });
   }

@@ -1,6 +1,6 @@
 /** A client's connection with HTTP/2 over a socket. */
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import { Connection } from "../http2/connection.ts";
+import { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
@@ -18,7 +18,7 @@ import type {
 } from "./connector.ts";
 import { Multiplexer } from "./multiplexer.ts";
 
-export interface ConnectionSettings {
+export interface GrpcConnectionSettings {
   readonly maxMessageBytes: number;
   /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
   readonly silenceMs?: number;
@@ -39,7 +39,7 @@ export class SocketConnection implements ClientConnection {
   isClosed = false;
   readonly address: string;
   readonly #maxMessageBytes: number;
-  readonly #connection: Connection;
+  readonly #connection: Http2Connection;
   /** The constant request headers of each method, by path. */
   readonly #fixedFields = new Map<string, FixedFields>();
   /** The shared stream of each multiplexed method, by path. */
@@ -53,7 +53,7 @@ export class SocketConnection implements ClientConnection {
   constructor(
     socket: ByteStream,
     address: string,
-    settings: ConnectionSettings,
+    settings: GrpcConnectionSettings,
     timeoutMs: number,
     done: ConnectDone,
   ) {
@@ -63,7 +63,7 @@ export class SocketConnection implements ClientConnection {
     // Register these listeners before the Connection's, so that `state` is set when it calls `onClose`.
     socket.on("error", (error: Error) => (state ??= causeOf(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
-    this.#connection = new Connection(socket, {
+    this.#connection = new Http2Connection(socket, {
       role: "client",
       memory: UNLIMITED,
       streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
@@ -74,7 +74,7 @@ export class SocketConnection implements ClientConnection {
         state = "ready";
         done(null);
       },
-      onRoom: () => this.#user?.onRoom(),
+      onStreamFreed: () => this.#user?.onStreamFreed(),
       onDraining: () => this.#beganDraining(),
       onClose: (detail) => {
         this.isClosed = true;
@@ -182,7 +182,7 @@ function causeOf(error: Error): ConnectFailure["cause"] {
 /** Returns a connector that uses one socket of `open` for each attempt. */
 export function socketConnector(
   address: string,
-  settings: ConnectionSettings,
+  settings: GrpcConnectionSettings,
   open: (address: string) => ByteStream,
 ): Connector {
   return {

@@ -1,11 +1,11 @@
 /** A request over HTTP/2 that is not gRPC, from a browser or a health check, for example. */
 import { EventEmitter } from "node:events";
-import { CHUNK_BYTES } from "./http1-request.ts";
-import { sendPieces, type HttpHandler } from "./http1.ts";
+import { CHUNK_OVERHEAD_BYTES } from "./http1-request.ts";
+import { streamResponseBody, type HttpHandler } from "./http1.ts";
 import { ERROR, StreamError } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
-import { checkTrailers, valueOf, type RequestHead } from "../http2/request-head.ts";
+import { checkTrailers, headerValue, type RequestHead } from "../http2/request-head.ts";
 import type { Stream, StreamListener } from "../http2/stream.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
@@ -48,11 +48,11 @@ export class HttpCall extends EventEmitter implements StreamListener {
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     this.#bodyBytes += end - start;
     if (this.#bodyBytes <= this.#maxBodyBytes) {
-      this.#stream.hold(end - start + CHUNK_BYTES);
+      this.#stream.hold(end - start + CHUNK_OVERHEAD_BYTES);
       this.#body.push(Buffer.from(bytes.subarray(start, end)));
     }
     if (isLast) this.ended();
-    else this.#stream.allow();
+    else this.#stream.replenishWindow();
   }
 
   drained(): void {
@@ -65,7 +65,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
 
   /** Checks the complete request against its content-length, and serves it. */
   ended(): void {
-    const length = valueOf(this.#head.fields, "content-length");
+    const length = headerValue(this.#head.fields, "content-length");
     if (length !== null && Number(length) !== this.#bodyBytes) {
       throw new StreamError(
         ERROR.protocol,
@@ -79,7 +79,7 @@ export class HttpCall extends EventEmitter implements StreamListener {
     const { method, path: target, fields } = this.#head;
     this.#stream.beginWork();
     const header = (name: string): string | null => {
-      return valueOf(fields, name) ?? (name === "host" ? valueOf(fields, ":authority") : null);
+      return headerValue(fields, name) ?? (name === "host" ? headerValue(fields, ":authority") : null);
     };
     const request = {
       method,
@@ -95,8 +95,8 @@ export class HttpCall extends EventEmitter implements StreamListener {
     if (response.headers.has("transfer-encoding")) {
       response.headers.delete("transfer-encoding");
       this.#sendHeaders(response, false);
-      const isComplete = await sendPieces(response, this, (piece) => {
-        this.#stream.sendData(piece);
+      const isComplete = await streamResponseBody(response, this, (chunk) => {
+        this.#stream.sendData(chunk);
         return this.#stream.queue.length === 0;
       });
       if (isComplete) this.#stream.sendData(NO_BODY, true);

@@ -13,12 +13,12 @@ const MAX_HEAD_BYTES = 16 * 1024;
 const MAX_CHUNKS = 32 * 1024;
 
 /** The estimated memory overhead of each buffered body chunk. */
-export const CHUNK_BYTES = 128;
+export const CHUNK_OVERHEAD_BYTES = 128;
 
 const CR = 0x0d;
 const LF = 0x0a;
 
-const NOTHING: Buffer = Buffer.alloc(0);
+const EMPTY_BUFFER: Buffer = Buffer.alloc(0);
 
 export interface Head {
   readonly method: string;
@@ -27,7 +27,7 @@ export interface Head {
   /** Returns a header's value, or null. `name` must be in lower case. */
   readonly header: (name: string) => string | null;
   /** Whether the request uses HTTP/1.0, which has no chunked encoding. */
-  readonly isOld: boolean;
+  readonly isHttp10: boolean;
 }
 
 /** A request after which the connection cannot go on, because nobody knows where the next one begins. */
@@ -42,17 +42,17 @@ export class BadRequest extends Error {
   }
 }
 
-type Part = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" | "complete";
+type ParserState = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" | "complete";
 
 export class RequestReader {
   /** The request line and headers, or null until they have fully arrived. */
   head: Head | null = null;
   /** What the request takes in memory. */
   heldBytes = 0;
-  #part: Part = "head";
+  #part: ParserState = "head";
   /** The bytes received so far of an incomplete header section or line. */
-  #partial = NOTHING;
-  #pieces: Buffer[] = [];
+  #partial = EMPTY_BUFFER;
+  #chunks: Buffer[] = [];
   #bodyBytes = 0;
   #missingBytes = 0;
   #lines = 0;
@@ -64,13 +64,13 @@ export class RequestReader {
 
   /** Returns the body of a complete request, once. */
   takeBody(): Buffer {
-    return Buffer.concat(this.#pieces.splice(0));
+    return Buffer.concat(this.#chunks.splice(0));
   }
 
   /** Returns the bytes after the request; null if it is not complete. Throws BadRequest. */
   read(arrived: Buffer): Buffer | null {
     const bytes = this.#partial.length === 0 ? arrived : Buffer.concat([this.#partial, arrived]);
-    this.heldBytes += arrived.length + CHUNK_BYTES;
+    this.heldBytes += arrived.length + CHUNK_OVERHEAD_BYTES;
     let at = 0;
     while (this.#part !== "complete") {
       const isData = this.#part === "body" || this.#part === "chunk";
@@ -87,7 +87,7 @@ export class RequestReader {
 
   #readData(bytes: Buffer, at: number): number {
     const end = Math.min(bytes.length, at + this.#missingBytes);
-    if (end > at) this.#pieces.push(bytes.subarray(at, end));
+    if (end > at) this.#chunks.push(bytes.subarray(at, end));
     this.#missingBytes -= end - at;
     if (this.#missingBytes === 0) this.#part = this.#part === "body" ? "complete" : "chunkEnd";
     return end;
@@ -110,7 +110,7 @@ export class RequestReader {
     const [length, coding] = [head.header("content-length"), head.header("transfer-encoding")];
     if (coding !== null) {
       // Reject ambiguous framing, which allows request smuggling through a proxy (RFC 9112 §6.3).
-      if (length !== null || head.isOld)
+      if (length !== null || head.isHttp10)
         throw new BadRequest(400, "transfer-encoding needs HTTP/1.1, and no content-length");
       if (coding.toLowerCase() !== "chunked")
         throw new BadRequest(501, 'the only supported transfer-encoding is "chunked"');
@@ -124,10 +124,10 @@ export class RequestReader {
 
   #readLine(line: string): void {
     this.#lines += 1;
-    this.heldBytes += CHUNK_BYTES;
+    this.heldBytes += CHUNK_OVERHEAD_BYTES;
     if (
       this.#lines > 2 * MAX_CHUNKS ||
-      this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_BYTES
+      this.heldBytes > 4 * this.#maxBodyBytes + 4 * MAX_CHUNKS * CHUNK_OVERHEAD_BYTES
     )
       throw new BadRequest(413, `the body has more than ${MAX_CHUNKS} chunks, or too much between them`);
     if (this.#part === "size") {
@@ -175,5 +175,5 @@ function parseHead(text: string): Head {
     const earlier = fields.get(name);
     fields.set(name, earlier === undefined ? value.trim() : `${earlier}, ${value.trim()}`);
   }
-  return { method, target, header: (name) => fields.get(name) ?? null, isOld: minor === "0" };
+  return { method, target, header: (name) => fields.get(name) ?? null, isHttp10: minor === "0" };
 }

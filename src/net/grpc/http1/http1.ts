@@ -1,6 +1,6 @@
 /** Answers requests over HTTP/1: health checks, metrics, JSON, and browsers without TLS. */
 import { EventEmitter } from "node:events";
-import { BadRequest, CHUNK_BYTES, RequestReader, type Head } from "./http1-request.ts";
+import { BadRequest, CHUNK_OVERHEAD_BYTES, RequestReader, type Head } from "./http1-request.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
@@ -40,7 +40,7 @@ const REQUEST_MS = 10_000;
 const IDLE_MS = 10 * 60_000;
 
 /** The limit on buffered pipelined requests. Above it, the socket is paused. */
-const MAX_EARLY_BYTES = 64 * 1024;
+const MAX_PIPELINED_BYTES = 64 * 1024;
 
 export interface Http1Options {
   readonly memory: MemoryAccount;
@@ -67,8 +67,8 @@ export class Http1Connection {
   /** The request being served, or null if there is none. */
   #exchange: Exchange | null = null;
   /** Pipelined bytes that arrived behind the request being served. */
-  readonly #early: Buffer[] = [];
-  #earlyBytes = 0;
+  readonly #pipelined: Buffer[] = [];
+  #pipelinedBytes = 0;
   #unsentBytes = 0;
   #isPaused = false;
   /** Whether the connection closes after the current request. */
@@ -85,7 +85,7 @@ export class Http1Connection {
       this.#unsentBytes = 0;
       this.#exchange?.emit("drain");
     });
-    socket.once("end", () => this.#hungUp());
+    socket.once("end", () => this.#handleHalfClose());
     socket.once("close", () => {
       options.memory.close();
       this.#closeExchange();
@@ -94,7 +94,7 @@ export class Http1Connection {
 
   receive(bytes: Buffer): void {
     if (this.#hasEnded || bytes.length === 0) return;
-    if (this.#exchange !== null) return this.#keep(bytes);
+    if (this.#exchange !== null) return this.#bufferPipelined(bytes);
     if (this.#reader === null) this.#options.closeAfter(REQUEST_MS);
     const reader = (this.#reader ??= new RequestReader(this.#options.maxBodyBytes));
     const { heldBytes, head: earlierHead } = reader;
@@ -110,9 +110,9 @@ export class Http1Connection {
     if (head === null) return;
     if (rest !== null) {
       this.#reader = null;
-      if (rest.length > 0) this.#keep(rest);
+      if (rest.length > 0) this.#bufferPipelined(rest);
       void this.#serve(head, reader);
-    } else if (earlierHead === null && !head.isOld && hasToken(head, "expect", "100-continue")) {
+    } else if (earlierHead === null && !head.isHttp10 && hasToken(head, "expect", "100-continue")) {
       this.#write(Buffer.from("HTTP/1.1 100 Continue\r\n\r\n"));
     }
   }
@@ -124,21 +124,21 @@ export class Http1Connection {
     if (this.#exchange === null && this.#reader === null && !this.#hasEnded) this.#socket.destroy();
   }
 
-  #keep(bytes: Buffer): void {
-    this.#early.push(bytes);
-    this.#countEarly(bytes.length + CHUNK_BYTES);
+  #bufferPipelined(bytes: Buffer): void {
+    this.#pipelined.push(bytes);
+    this.#countPipelined(bytes.length + CHUNK_OVERHEAD_BYTES);
   }
 
-  #countEarly(bytes: number): void {
-    this.#earlyBytes += bytes;
+  #countPipelined(bytes: number): void {
+    this.#pipelinedBytes += bytes;
     this.#options.memory.add(bytes);
-    if (this.#isPaused === this.#earlyBytes > MAX_EARLY_BYTES) return;
+    if (this.#isPaused === this.#pipelinedBytes > MAX_PIPELINED_BYTES) return;
     this.#isPaused = !this.#isPaused;
     if (this.#isPaused) this.#socket.pause?.();
     else this.#socket.resume?.();
   }
 
-  #hungUp(): void {
+  #handleHalfClose(): void {
     this.#hasHungUp = true;
     this.#exchange?.emit("hangUp");
     if (this.#exchange === null) this.#end();
@@ -161,8 +161,8 @@ export class Http1Connection {
     const onHangUp = (listener: () => void): void =>
       this.#hasHungUp ? listener() : void exchange.once("hangUp", listener);
     const request = { ...head, body: reader.takeBody(), connection: this.#socket, exchange, onHangUp, hold };
-    const goesOn = await this.#answer(head, await handle(request), exchange);
-    if (!goesOn) {
+    const keepsAlive = await this.#answer(head, await handle(request), exchange);
+    if (!keepsAlive) {
       this.#closeExchange();
       return this.#end();
     }
@@ -170,7 +170,7 @@ export class Http1Connection {
     // Backpressure: serve no further request until the socket has accepted this response.
     if (this.#unsentBytes > 0) await new Promise((sent) => exchange.once("drain", sent).once("close", sent));
     // Serve one pipelined request per turn of the event loop, so that other work is not starved.
-    if (this.#early.length > 0) await new Promise((resolve) => setImmediate(resolve));
+    if (this.#pipelined.length > 0) await new Promise((resolve) => setImmediate(resolve));
     this.#closeExchange();
     this.#serveNext();
   }
@@ -178,39 +178,39 @@ export class Http1Connection {
   #serveNext(): void {
     if (this.#socket.destroyed) return;
     if (this.#isDraining) return this.#end();
-    this.#options.memory.add(-this.#earlyBytes);
-    this.#earlyBytes = 0;
-    for (const bytes of this.#early.splice(0)) this.receive(bytes);
-    this.#countEarly(0);
+    this.#options.memory.add(-this.#pipelinedBytes);
+    this.#pipelinedBytes = 0;
+    for (const bytes of this.#pipelined.splice(0)) this.receive(bytes);
+    this.#countPipelined(0);
     if (this.#hasHungUp && this.#exchange === null) this.#end();
   }
 
   /** Resolves to whether the connection can take another request. */
   async #answer(head: Head, response: Response, exchange: Exchange): Promise<boolean> {
     const isOpenEnded = response.headers.has("transfer-encoding");
-    const wantsMore = head.isOld
+    const wantsMore = head.isHttp10
       ? hasToken(head, "connection", "keep-alive") && !isOpenEnded
       : !hasToken(head, "connection", "close");
-    const goesOn = wantsMore && !this.#isDraining;
-    const connection = `connection: ${goesOn ? "keep-alive" : "close"}`;
+    const keepsAlive = wantsMore && !this.#isDraining;
+    const connection = `connection: ${keepsAlive ? "keep-alive" : "close"}`;
     if (!isOpenEnded) {
       const body = Buffer.from(await response.arrayBuffer());
       const start = headOf(response, [connection, `content-length: ${body.length}`]);
       this.#write(head.method === "HEAD" ? start : Buffer.concat([start, body]));
-      return goesOn;
+      return keepsAlive;
     }
     exchange.isOpenEnded = true;
     if (this.#hasHungUp) setImmediate(() => this.#socket.destroy());
-    if (head.isOld) response.headers.delete("transfer-encoding");
+    if (head.isHttp10) response.headers.delete("transfer-encoding");
     this.#write(headOf(response, [connection]));
-    const isComplete = await sendPieces(response, exchange, (piece) =>
-      head.isOld ? this.#write(piece) : this.#writeChunk(piece),
+    const isComplete = await streamResponseBody(response, exchange, (chunk) =>
+      head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
     exchange.isOpenEnded = false;
     // A missing last chunk shows the failure. HTTP/1.0 has no chunks and needs a reset, which can drop the last bytes.
-    if (!isComplete && head.isOld) this.#socket.destroy();
-    else if (isComplete && !head.isOld) this.#writeChunk(Buffer.alloc(0));
-    return goesOn && isComplete;
+    if (!isComplete && head.isHttp10) this.#socket.destroy();
+    else if (isComplete && !head.isHttp10) this.#writeChunk(Buffer.alloc(0));
+    return keepsAlive && isComplete;
   }
 
   #closeExchange(): void {
@@ -234,14 +234,14 @@ export class Http1Connection {
     if (this.#hasEnded || this.#socket.destroyed) return;
     this.#hasEnded = true;
     this.#options.closeAfter(REQUEST_MS);
-    this.#early.length = 0;
-    this.#countEarly(-this.#earlyBytes);
+    this.#pipelined.length = 0;
+    this.#countPipelined(-this.#pipelinedBytes);
     this.#socket.end();
   }
 
-  #writeChunk(piece: Uint8Array): boolean {
-    const parts = [Buffer.from(`${piece.length.toString(16)}\r\n`), piece, Buffer.from("\r\n")];
-    if (piece.length <= MAX_COPIED_BYTES) return this.#write(Buffer.concat(parts));
+  #writeChunk(chunk: Uint8Array): boolean {
+    const parts = [Buffer.from(`${chunk.length.toString(16)}\r\n`), chunk, Buffer.from("\r\n")];
+    if (chunk.length <= MAX_COPIED_BYTES) return this.#write(Buffer.concat(parts));
     return !parts.map((part) => this.#write(part)).includes(false);
   }
 
@@ -275,10 +275,10 @@ const REASONS: Readonly<Record<number, string>> = {
 type Receiver = EventEmitter & Pick<ByteStream, "destroyed">;
 
 /** Streams a body, and waits for "drain" whenever `send` returns false. Resolves to false only if reading the body fails. */
-export async function sendPieces(
+export async function streamResponseBody(
   { body }: Response,
   receiver: Receiver,
-  send: (piece: Uint8Array) => boolean,
+  send: (chunk: Uint8Array) => boolean,
 ): Promise<boolean> {
   if (body === null) return true;
   const reader = body.getReader();

@@ -18,11 +18,11 @@ import {
   FRAME,
   hasFlag,
   StreamError,
-  withoutPadding,
+  withoutFramePadding,
   type Frame,
 } from "./frame.ts";
 import { FrameReader } from "./frame-reader.ts";
-import { HeaderCollector, MAX_HEADER_BYTES } from "./header-collector.ts";
+import { HeaderCollector, MAX_HEADER_LIST_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./hpack/header-decoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import { Inbox } from "./inbox.ts";
@@ -46,7 +46,7 @@ const MIN_DATA_BYTES = 5;
 /** How long unsent bytes may take to leave after the connection was closed. */
 const LINGER_MS = 1000;
 
-export interface ConnectionOptions extends LivenessOptions {
+export interface Http2ConnectionOptions extends LivenessOptions {
   readonly role: "server" | "client";
   readonly memory: MemoryBudget;
   /** The fair scheduler for large reads and writes. Without it, the connection never yields. */
@@ -62,25 +62,25 @@ export interface ConnectionOptions extends LivenessOptions {
   /** Called when the peer's first frame has arrived, which shows that it speaks HTTP/2. */
   readonly onReady?: () => void;
   /** Called when a stream has closed, so that another one can be opened. */
-  readonly onRoom?: () => void;
+  readonly onStreamFreed?: () => void;
   /** Called when the connection stops accepting new streams. */
   readonly onDraining?: () => void;
   /** Called after the connection and all its streams have closed. */
   readonly onClose?: (reason: string) => void;
 }
 
-export class Connection implements StreamOwner {
+export class Http2Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   /** How many of a client's streams wait for no answer (client/multiplexer.ts). */
   idleStreams = 0;
   readonly #socket: ByteStream;
-  readonly #options: ConnectionOptions;
+  readonly #options: Http2ConnectionOptions;
   readonly #inbox: Inbox;
   readonly #reader = new FrameReader((frame) => this.#handleFrame(frame));
   readonly #headers = new HeaderCollector();
-  readonly #decoder = new HeaderDecoder(MAX_HEADER_BYTES);
+  readonly #decoder = new HeaderDecoder(MAX_HEADER_LIST_BYTES);
   readonly #flood = new FloodGuard();
   readonly #liveness: Liveness;
   readonly #peer = defaultPeerSettings();
@@ -94,7 +94,7 @@ export class Connection implements StreamOwner {
   #isDraining = false;
   #isClosed = false;
 
-  constructor(socket: ByteStream, options: ConnectionOptions) {
+  constructor(socket: ByteStream, options: Http2ConnectionOptions) {
     const isClient = options.role === "client";
     this.#socket = socket;
     this.#options = options;
@@ -103,7 +103,7 @@ export class Connection implements StreamOwner {
     this.memory = options.memory.open((reason) => this.#drop(ERROR.none, reason));
     this.outbox = new Outbox(socket, this.#peer, this.memory, options.turns ?? null, {
       ended: (stream) => this.#endedLocally(stream),
-      progressed: () => this.#flood.forgive(),
+      progressed: () => this.#flood.creditProgress(),
       overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
     this.receiveWindow = new ReceiveWindow(
@@ -280,7 +280,7 @@ export class Connection implements StreamOwner {
 
   #handleData(frame: Frame): void {
     const { streamId, byteLength } = frame;
-    const content = withoutPadding(frame);
+    const content = withoutFramePadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
     this.receiveWindow.received(byteLength);
     if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#flood.count();
@@ -313,7 +313,7 @@ export class Connection implements StreamOwner {
     if (stream === null) return;
     if (stream.isRemoteEnded)
       throw new StreamError(ERROR.streamClosed, "headers after the end of the stream");
-    if (byteLength > MAX_HEADER_BYTES)
+    if (byteLength > MAX_HEADER_LIST_BYTES)
       throw new StreamError(ERROR.enhanceYourCalm, "the headers are too large");
     if (!isValid) throw new StreamError(ERROR.protocol, "an invalid header field");
     stream.isRemoteEnded = isLast;
@@ -418,7 +418,7 @@ export class Connection implements StreamOwner {
       [SETTING.enablePush, 0],
       [SETTING.maxConcurrentStreams, this.#options.maxStreams],
       [SETTING.initialWindowBytes, this.#options.streamWindowBytes],
-      [SETTING.maxHeaderListBytes, MAX_HEADER_BYTES],
+      [SETTING.maxHeaderListBytes, MAX_HEADER_LIST_BYTES],
     ]);
     this.receiveWindow.received(0);
   }
@@ -441,7 +441,7 @@ export class Connection implements StreamOwner {
 
   #endedLocally(stream: Stream): void {
     stream.isLocalEnded = true;
-    this.#flood.forgive();
+    this.#flood.creditProgress();
     if (this.#options.role === "server" && !stream.isRemoteEnded) {
       // The request was answered before it was complete, and the rest is not wanted (RFC 9113 §8.1).
       this.outbox.frames.resetStream(stream.id, ERROR.none);
@@ -461,7 +461,7 @@ export class Connection implements StreamOwner {
     this.#streams.remove(stream);
     if (!stream.isBusy) this.memory.add(-stream.heldBytes);
     stream.listener?.closed(end);
-    this.#options.onRoom?.();
+    this.#options.onStreamFreed?.();
     if (this.#isDraining && this.#streams.isEmpty) this.#end(ERROR.none, DRAINED);
   }
 

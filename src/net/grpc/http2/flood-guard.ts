@@ -8,7 +8,7 @@ const BURST = 10_000;
 const PER_SECOND = 10_000;
 
 /** The flood credit, in frames, that each useful send earns. grpc-go answers most data with a PING and a WINDOW_UPDATE. */
-const FORGIVEN = 4;
+const CREDIT_PER_PROGRESS = 4;
 
 /** Visiting this many streams takes about as long as handling a useless frame. */
 const VISITS_PER_FRAME = 16;
@@ -47,7 +47,7 @@ export class FloodGuard {
   }
 
   /** Lowers the flood count after the connection has made real progress. */
-  forgive(): void {
-    this.#count = Math.max(0, this.#count - FORGIVEN);
+  creditProgress(): void {
+    this.#count = Math.max(0, this.#count - CREDIT_PER_PROGRESS);
   }
 }

@@ -1,5 +1,5 @@
 import { ByteChain } from "../../../base/byte-chain.ts";
-import { part } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/part.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 
@@ -38,7 +38,8 @@ export class FrameWriter {
   /** Returns everything written since the last call. */
   take(): Buffer {
     const [bytes, length] = [this.#bytes, this.#length];
-    const taken = this.#pool === null ? part(bytes, 0, length) : Buffer.copyBytesFrom(bytes, 0, length);
+    const taken =
+      this.#pool === null ? sliceOrCopy(bytes, 0, length) : Buffer.copyBytesFrom(bytes, 0, length);
     this.#length = 0;
     this.#replace(EMPTY, null);
     return taken;

@@ -138,7 +138,7 @@ export function checkFrame({ type, streamId, byteLength }: Frame): void {
  * Returns a DATA or HEADERS frame without its padding.
  * Layout: pad length (1 byte), content, padding.
  */
-export function withoutPadding(frame: Frame): Frame {
+export function withoutFramePadding(frame: Frame): Frame {
   if (!hasFlag(frame, FLAG.padded)) return frame;
   const { bytes, start, end, byteLength } = frame;
   const padding = byteLength === 0 ? 0 : (bytes[start] ?? 0);
@@ -148,7 +148,7 @@ export function withoutPadding(frame: Frame): Frame {
 
 /** Returns a HEADERS frame without padding and without priority: what remains is its header block. */
 export function withoutPriority(frame: Frame): Frame {
-  const content = withoutPadding(frame);
+  const content = withoutFramePadding(frame);
   if (!hasFlag(frame, FLAG.priority)) return content;
   checkPriority(content);
   return content.with(content.bytes, content.start + PRIORITY_BYTES, content.end);

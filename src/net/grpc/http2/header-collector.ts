@@ -1,7 +1,7 @@
 import { ConnectionError, ERROR, FLAG, FRAME, hasFlag, withoutPriority, type Frame } from "./frame.ts";
 
 /** The size limit on a request's headers, compressed or not. It matches the default of gRPC's C core. */
-export const MAX_HEADER_BYTES = 16 * 1024;
+export const MAX_HEADER_LIST_BYTES = 16 * 1024;
 
 /** Joins a HEADERS frame and the CONTINUATION frames that follow it (RFC 9113 §4.3). */
 export class HeaderCollector {
@@ -35,8 +35,8 @@ export class HeaderCollector {
 }
 
 function joined(partial: Frame, next: Frame): Frame {
-  if (partial.byteLength + next.byteLength > MAX_HEADER_BYTES) {
-    throw new ConnectionError(ERROR.enhanceYourCalm, `headers of more than ${MAX_HEADER_BYTES} bytes`);
+  if (partial.byteLength + next.byteLength > MAX_HEADER_LIST_BYTES) {
+    throw new ConnectionError(ERROR.enhanceYourCalm, `headers of more than ${MAX_HEADER_LIST_BYTES} bytes`);
   }
   return partial.with(Buffer.concat([partial.payload, next.payload]));
 }

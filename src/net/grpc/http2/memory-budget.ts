@@ -1,9 +1,9 @@
-import { MemorySemaphore, Share } from "./memory-semaphore.ts";
+import { MemorySemaphore, ClientShare } from "./memory-semaphore.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
 /** How long the other clients wait for one that stops in the middle of a message. */
-const PATIENCE_MS = 500;
+const RESERVATION_TIMEOUT_MS = 500;
 
 /**
  * Limits the memory that clients can make a server hold. A call reserves memory at three points, and waits if none is
@@ -25,7 +25,7 @@ export class MemoryBudget {
   readonly inflating = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     shareBytes: 4 * MEBIBYTE,
-    patienceMs: PATIENCE_MS,
+    holdTimeoutMs: RESERVATION_TIMEOUT_MS,
   });
   readonly maxBytes: number;
   readonly stallMs: number;
@@ -41,12 +41,12 @@ export class MemoryBudget {
     this.arriving = new MemorySemaphore({
       totalBytes: maxBytes / 32,
       shareBytes: MEBIBYTE,
-      patienceMs: PATIENCE_MS,
+      holdTimeoutMs: RESERVATION_TIMEOUT_MS,
     });
     this.leaving = new MemorySemaphore({
       totalBytes: maxBytes / 16,
       shareBytes: maxBytes / 128,
-      patienceMs: PATIENCE_MS,
+      holdTimeoutMs: RESERVATION_TIMEOUT_MS,
     });
   }
 
@@ -56,7 +56,7 @@ export class MemoryBudget {
   }
 
   /** Whether over an eighth of the budget is in use, so that clients should get minimal flow-control windows. */
-  get isTight(): boolean {
+  get needsSmallWindows(): boolean {
     return 8 * this.#heldBytes > this.maxBytes;
   }
 
@@ -70,11 +70,11 @@ export class MemoryBudget {
   /** Adjusts the total by `bytes`. Only MemoryAccount calls this. */
   add(bytes: number): void {
     this.#heldBytes += bytes;
-    if (this.#isShort) this.#relieve();
+    if (this.#isUnderPressure) this.#enforceLimit();
   }
 
-  #relieve(): void {
-    this.#watch();
+  #enforceLimit(): void {
+    this.#watchForStalls();
     if (this.#heldBytes <= this.maxBytes || this.#isCheckDue) return;
     this.#isCheckDue = true;
     // Defer the check: the connection that is over the limit may be in the middle of handling a frame.
@@ -89,12 +89,12 @@ export class MemoryBudget {
     if (this.#accounts.delete(account)) this.#heldBytes -= account.heldBytes;
   }
 
-  get #isShort(): boolean {
+  get #isUnderPressure(): boolean {
     return 4 * this.#heldBytes > this.maxBytes;
   }
 
   /** While memory is short, closes connections that have a large backlog of responses and read nothing for `stallMs`. */
-  #watch(): void {
+  #watchForStalls(): void {
     if (this.#isWatching) return;
     this.#isWatching = true;
     for (const account of this.#accounts) account.hasRead = false;
@@ -103,7 +103,7 @@ export class MemoryBudget {
       const stalled = unread.filter(({ hasRead, unsentBytes }) => !hasRead && unsentBytes > 0);
       this.#closeLargest(stalled, this.maxBytes / 4, "the client does not read its answers");
       this.#isWatching = false;
-      if (this.#isShort) this.#watch();
+      if (this.#isUnderPressure) this.#watchForStalls();
     }, this.stallMs).unref();
   }
 
@@ -122,10 +122,10 @@ export class MemoryBudget {
 export class MemoryAccount {
   readonly closeConnection: (reason: string) => void;
   readonly budget: MemoryBudget;
-  readonly arriving: Share;
-  readonly serving: Share;
-  readonly leaving: Share;
-  readonly inflating: Share;
+  readonly arriving: ClientShare;
+  readonly serving: ClientShare;
+  readonly leaving: ClientShare;
+  readonly inflating: ClientShare;
   /** Whether the connection has priority: it bypasses fair scheduling, and never waits for other connections' memory. */
   isUrgent = false;
   /** Whether the peer has read any data since the last stall check began. */
@@ -138,10 +138,10 @@ export class MemoryAccount {
   constructor(budget: MemoryBudget, closeConnection: (reason: string) => void) {
     this.budget = budget;
     this.closeConnection = closeConnection;
-    this.arriving = new Share(budget.arriving);
-    this.serving = new Share(budget.serving);
-    this.leaving = new Share(budget.leaving);
-    this.inflating = new Share(budget.inflating);
+    this.arriving = new ClientShare(budget.arriving);
+    this.serving = new ClientShare(budget.serving);
+    this.leaving = new ClientShare(budget.leaving);
+    this.inflating = new ClientShare(budget.inflating);
   }
 
   get heldBytes(): number {

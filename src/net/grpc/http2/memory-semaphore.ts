@@ -1,10 +1,10 @@
 import { remove } from "../../../base/remove.ts";
 
 /** A client whose reservations total at most this is "light", and bypasses the queue of waiting clients. */
-const LIGHT_BYTES = 64 * 1024;
+const LIGHT_CLIENT_BYTES = 64 * 1024;
 
 /** The factor by which light clients may exceed the semaphore's `totalBytes`. */
-const OVERFILL = 1.5;
+const OVERCOMMIT_FACTOR = 1.5;
 
 export interface SemaphoreLimits {
   /** The soft limit for all clients together. Below it, one more reservation of any size is granted. */
@@ -15,7 +15,7 @@ export interface SemaphoreLimits {
    * A timeout for reservations whose duration the client controls. After one or two such periods, a reservation becomes
    * private: it counts only against its client's limit, so a slow client delays only itself.
    */
-  readonly patienceMs?: number;
+  readonly holdTimeoutMs?: number;
 }
 
 /**
@@ -32,9 +32,9 @@ export class MemorySemaphore {
   claimedBytes = 0;
   waitingClaims = 0;
   /** The granted reservations that are checked for timeouts. Empty if the limits set no timeout. */
-  readonly watched: Claim[] = [];
+  readonly watched: MemoryReservation[] = [];
   /** The FIFO of clients that are below their own limit, and wait only for the total to drop. */
-  readonly due: Share[] = [];
+  readonly waitingShares: ClientShare[] = [];
   #isGranting = false;
   #isWatching = false;
 
@@ -46,48 +46,50 @@ export class MemorySemaphore {
     // Guard against re-entry: the callback of a grant may release another reservation.
     if (this.#isGranting) return;
     this.#isGranting = true;
-    while (this.due.length > 0 && this.claimedBytes < this.limits.totalBytes) this.due.shift()?.grantNext();
+    while (this.waitingShares.length > 0 && this.claimedBytes < this.limits.totalBytes)
+      this.waitingShares.shift()?.grantNext();
     this.#isGranting = false;
   }
 
   /** Periodically checks granted reservations for timeouts, as long as others are waiting. */
   watch(): void {
-    const { patienceMs } = this.limits;
-    if (patienceMs === undefined || this.#isWatching || this.waitingClaims === 0) return;
+    const { holdTimeoutMs } = this.limits;
+    if (holdTimeoutMs === undefined || this.#isWatching || this.waitingClaims === 0) return;
     this.#isWatching = true;
     setTimeout(() => {
       for (const claim of this.watched.slice()) claim.age();
       this.#isWatching = false;
       this.watch();
-    }, patienceMs).unref();
+    }, holdTimeoutMs).unref();
   }
 }
 
 /** One client's share of a MemorySemaphore. Its reservations are granted in FIFO order. */
-export class Share {
-  readonly room: MemorySemaphore;
+export class ClientShare {
+  readonly semaphore: MemorySemaphore;
   /** The bytes granted to this client. Only its reservations update this. */
   claimedBytes = 0;
-  readonly #waiting: Claim[] = [];
+  readonly #waiting: MemoryReservation[] = [];
   #isDue = false;
 
-  constructor(room: MemorySemaphore) {
-    this.room = room;
+  constructor(semaphore: MemorySemaphore) {
+    this.semaphore = semaphore;
   }
 
   /** Reserves `bytes`. `onGranted` is called only if the reservation is not granted immediately. */
-  claim(bytes: number, onGranted: () => void): Claim {
-    const claim = new Claim(this, bytes);
-    const { claimedBytes, due, limits } = this.room;
-    const isFree = due.length === 0 && claimedBytes < limits.totalBytes;
-    const isLight = this.claimedBytes + bytes <= LIGHT_BYTES && claimedBytes < OVERFILL * limits.totalBytes;
-    if (this.#waiting.length === 0 && this.#hasRoom && (isFree || isLight)) {
+  claim(bytes: number, onGranted: () => void): MemoryReservation {
+    const claim = new MemoryReservation(this, bytes);
+    const { claimedBytes, waitingShares, limits } = this.semaphore;
+    const isFree = waitingShares.length === 0 && claimedBytes < limits.totalBytes;
+    const isLight =
+      this.claimedBytes + bytes <= LIGHT_CLIENT_BYTES && claimedBytes < OVERCOMMIT_FACTOR * limits.totalBytes;
+    if (this.#waiting.length === 0 && this.#isBelowLimit && (isFree || isLight)) {
       claim.grant();
     } else {
       claim.wait(onGranted);
       this.#waiting.push(claim);
-      this.#line();
-      this.room.watch();
+      this.#enqueueIfEligible();
+      this.semaphore.watch();
     }
     return claim;
   }
@@ -108,42 +110,42 @@ export class Share {
   /** Grants this client's oldest waiting reservation. Only MemorySemaphore calls this. */
   grantNext(): void {
     this.#isDue = false;
-    if (this.#hasRoom) this.#waiting.shift()?.grant();
-    this.#line();
+    if (this.#isBelowLimit) this.#waiting.shift()?.grant();
+    this.#enqueueIfEligible();
   }
 
   /** Wakes waiters after one of this client's reservations was resized or released. */
   changed(): void {
-    this.#line();
-    this.room.grantWaiting();
+    this.#enqueueIfEligible();
+    this.semaphore.grantWaiting();
   }
 
-  get #hasRoom(): boolean {
-    return this.claimedBytes < this.room.limits.shareBytes;
+  get #isBelowLimit(): boolean {
+    return this.claimedBytes < this.semaphore.limits.shareBytes;
   }
 
-  #line(): void {
+  #enqueueIfEligible(): void {
     while (this.#waiting[0]?.isReleased === true) this.#waiting.shift();
-    if (this.#isDue || this.#waiting.length === 0 || !this.#hasRoom) return;
+    if (this.#isDue || this.#waiting.length === 0 || !this.#isBelowLimit) return;
     this.#isDue = true;
-    this.room.due.push(this);
+    this.semaphore.waitingShares.push(this);
   }
 }
 
-export class Claim {
+export class MemoryReservation {
   /**
    * Polled while others wait. If it returns true, the reservation is released: the client is not reading this call, and
    * may be waiting for its other calls.
    */
   isStalled: (() => boolean) | null = null;
-  readonly #share: Share;
+  readonly #share: ClientShare;
   #bytes: number;
   /** A "private" reservation counts against its client's limit, but not against the semaphore's total. */
   #state: "waiting" | "granted" | "private" | "released" = "waiting";
   #onGranted: (() => void) | null = null;
   #isOld = false;
 
-  constructor(share: Share, bytes: number) {
+  constructor(share: ClientShare, bytes: number) {
     this.#share = share;
     this.#bytes = bytes;
   }
@@ -170,8 +172,8 @@ export class Claim {
   /** Stops counting the reservation against the total, so that other clients do not wait for a slow one. */
   makePrivate(): void {
     if (this.#state !== "granted") return;
-    this.#share.room.claimedBytes -= this.#bytes;
-    this.#share.room.privateBytes += this.#bytes;
+    this.#share.semaphore.claimedBytes -= this.#bytes;
+    this.#share.semaphore.privateBytes += this.#bytes;
     this.#state = "private";
     this.#share.changed();
   }
@@ -179,27 +181,27 @@ export class Claim {
   /** Releases the memory, or cancels the wait for it. */
   release(): void {
     if (this.isReleased) return;
-    const { room } = this.#share;
-    if (this.isGranted && room.limits.patienceMs !== undefined) remove(room.watched, this);
+    const { semaphore } = this.#share;
+    if (this.isGranted && semaphore.limits.holdTimeoutMs !== undefined) remove(semaphore.watched, this);
     this.#count(-this.#bytes);
     this.#state = "released";
     this.#stopWaiting();
     this.#share.changed();
   }
 
-  /** Marks the reservation as waiting. Only its `Share` calls this. */
+  /** Marks the reservation as waiting. Only its `ClientShare` calls this. */
   wait(onGranted: () => void): void {
     this.#onGranted = onGranted;
-    this.#share.room.waitingClaims += 1;
+    this.#share.semaphore.waitingClaims += 1;
   }
 
-  /** Grants the reservation and notifies its waiter. Only its `Share` calls this. */
+  /** Grants the reservation and notifies its waiter. Only its `ClientShare` calls this. */
   grant(): void {
     if (this.isReleased) return;
-    const { room } = this.#share;
+    const { semaphore } = this.#share;
     this.#state = "granted";
     this.#count(this.#bytes);
-    if (room.limits.patienceMs !== undefined) room.watched.push(this);
+    if (semaphore.limits.holdTimeoutMs !== undefined) semaphore.watched.push(this);
     this.#stopWaiting()?.();
   }
 
@@ -212,14 +214,14 @@ export class Claim {
 
   #stopWaiting(): (() => void) | null {
     const onGranted = this.#onGranted;
-    if (onGranted !== null) this.#share.room.waitingClaims -= 1;
+    if (onGranted !== null) this.#share.semaphore.waitingClaims -= 1;
     this.#onGranted = null;
     return onGranted;
   }
 
   #count(bytes: number): void {
     if (this.isGranted) this.#share.claimedBytes += bytes;
-    if (this.#state === "granted") this.#share.room.claimedBytes += bytes;
-    else if (this.#state === "private") this.#share.room.privateBytes += bytes;
+    if (this.#state === "granted") this.#share.semaphore.claimedBytes += bytes;
+    else if (this.#state === "private") this.#share.semaphore.privateBytes += bytes;
   }
 }

@@ -20,10 +20,10 @@ import type { OutgoingData, Stream } from "./stream.ts";
 const MAX_WRITE_BYTES = 256 * 1024;
 
 /** The data per write that a connection may send without waiting for the fair scheduler. */
-const PROMPT_BYTES = 16 * 1024;
+const UNSCHEDULED_WRITE_BYTES = 16 * 1024;
 
 /** The memory reserved for a response chunk whose size is not known yet. */
-const PIECE_BYTES = 256 * 1024;
+const ASSUMED_CHUNK_BYTES = 256 * 1024;
 
 /** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
 const MAX_TURN_BYTES = 64 * 1024;
@@ -167,7 +167,7 @@ export class Outbox implements Task {
 
   /** Whether a small frame can be buffered right away: no stream is queued before it, and the current write is not full. */
   get isFree(): boolean {
-    return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < PROMPT_BYTES;
+    return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < UNSCHEDULED_WRITE_BYTES;
   }
 
   /** Gathers a DATA frame of two parts, for a stream with an empty queue. Returns false if that is large, or would have to wait. */
@@ -181,7 +181,7 @@ export class Outbox implements Task {
       return false;
     this.pacer?.sent(byteLength, true);
     this.frames.data(stream.id, head, rest);
-    this.#gathered(stream, byteLength, true);
+    this.#accountForData(stream, byteLength, true);
     // Flush the previous connection, so that its client can read while the remaining responses are produced.
     if (writeLastAnswers !== this.#writeEarly) writeLastAnswers?.();
     writeLastAnswers = this.#writeEarly;
@@ -221,7 +221,11 @@ export class Outbox implements Task {
     if (this.#isSending) return;
     this.#isSending = true;
     // Round-robin: a stream with more to send goes to the back of the queue.
-    while (this.#ready.length > 0 && !this.#isFull && (this.#writeBytes < PROMPT_BYTES || this.#takeTime())) {
+    while (
+      this.#ready.length > 0 &&
+      !this.#isFull &&
+      (this.#writeBytes < UNSCHEDULED_WRITE_BYTES || this.#acquireTimeSlice())
+    ) {
       const stream = this.#ready.shift();
       if (stream === undefined) break;
       stream.isReady = false;
@@ -231,7 +235,7 @@ export class Outbox implements Task {
       else this.#addFirst(stream);
     }
     this.#isSending = false;
-    if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.rest();
+    if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.pauseAfterBulkWork();
   }
 
   /** Writes what was gathered at the end of this turn of the event loop. */
@@ -306,7 +310,7 @@ export class Outbox implements Task {
   }
 
   /** Returns whether the connection may do heavy work now. Otherwise queues it in the scheduler, which later calls `run`. */
-  #takeTime(): boolean {
+  #acquireTimeSlice(): boolean {
     if (this.#turns === null || this.#turn === "own" || this.#memory.isUrgent || this.#turns.hasTime)
       return true;
     if (this.#turn === "none") this.#turns.add(this, this);
@@ -325,18 +329,18 @@ export class Outbox implements Task {
    * Acquires memory and CPU time for the stream's next chunk. If it returns false, the stream is rescheduled once it
    * has them.
    */
-  #takeRoom(stream: Stream, { nextPiece, unmadeBytes, hasBegun }: OutgoingData): boolean {
+  #reserveForChunk(stream: Stream, { nextChunk, unmadeBytes, hasBegun }: OutgoingData): boolean {
     // A partly sent message needs no new reservation. Waiting could deadlock with a peer that reads one message at a
     // time.
     if (!hasBegun) {
-      const bytes = nextPiece === null ? PIECE_BYTES : Math.min(PIECE_BYTES, unmadeBytes);
-      const claim = stream.claimDeparture(bytes, () => {
+      const bytes = nextChunk === null ? ASSUMED_CHUNK_BYTES : Math.min(ASSUMED_CHUNK_BYTES, unmadeBytes);
+      const claim = stream.ensureOutbound(bytes, () => {
         this.#addReady(stream);
         this.flushSoon();
       });
       if (!claim.isGranted) return false;
     }
-    if (this.#takeTime()) return true;
+    if (this.#acquireTimeSlice()) return true;
     this.#addReady(stream);
     return false;
   }
@@ -365,17 +369,17 @@ export class Outbox implements Task {
     // An answer that is not encoded yet takes no memory while it waits. Data without content needs no window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
-      if (!this.#takeRoom(stream, next)) return null;
+      if (!this.#reserveForChunk(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
-      if (next.content.length === 0 && next.nextPiece !== null && this.#turns !== null) {
-        next.content = next.nextPiece;
+      if (next.content.length === 0 && next.nextChunk !== null && this.#turns !== null) {
+        next.content = next.nextChunk;
         this.#pause(stream, this.#turns);
         return null;
       }
       next.unmadeBytes -= next.content.length;
       stream.holdUnsent(next.content.length);
-      stream.departure?.growTo(next.content.length);
+      stream.outboundMemory?.growTo(next.content.length);
     }
     const { content, sentBytes } = next;
     const pacedBytes = this.pacer?.admit(content.length - sentBytes) ?? windowBytes;
@@ -385,7 +389,7 @@ export class Outbox implements Task {
     );
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
-    if (!isComplete && this.frames.length < PROMPT_BYTES)
+    if (!isComplete && this.frames.length < UNSCHEDULED_WRITE_BYTES)
       this.#reserve(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
@@ -394,13 +398,13 @@ export class Outbox implements Task {
     const byteLength = end - sentBytes;
     next.sentBytes = end;
     this.pacer?.sent(byteLength, isComplete);
-    this.#gathered(stream, byteLength, isComplete);
-    if (isComplete) this.#sent(stream, next, content.length);
+    this.#accountForData(stream, byteLength, isComplete);
+    if (isComplete) this.#finishChunk(stream, next, content.length);
     return byteLength;
   }
 
   /** Accounts for a buffered DATA frame. `isComplete` says that it ends a message or a chunk. */
-  #gathered(stream: Stream, byteLength: number, isComplete: boolean): void {
+  #accountForData(stream: Stream, byteLength: number, isComplete: boolean): void {
     this.flushSoon();
     if (stream.traffic !== null) stream.traffic.sentBytes += byteLength;
     stream.sendWindowBytes -= byteLength;
@@ -428,16 +432,16 @@ export class Outbox implements Task {
    * Advances past a sent chunk. The stream keeps its memory reservation until the last chunk. Otherwise all streams
    * would start their messages, and a peer that reads one at a time could wait for a stream that has no memory.
    */
-  #sent(stream: Stream, next: OutgoingData, byteLength: number): void {
+  #finishChunk(stream: Stream, next: OutgoingData, byteLength: number): void {
     stream.holdUnsent(-byteLength);
-    if (next.nextPiece !== null && next.unmadeBytes > 0) {
-      next.content = next.nextPiece;
+    if (next.nextChunk !== null && next.unmadeBytes > 0) {
+      next.content = next.nextChunk;
       next.sentBytes = 0;
       next.hasBegun = true;
       return;
     }
     stream.queue.shift();
-    if (!stream.keepsDeparture) stream.departure?.release();
+    if (!stream.keepsOutbound) stream.outboundMemory?.release();
     if (next.isLast) this.#listener.ended(stream);
     else if (stream.queue.length === 0) stream.listener?.drained();
   }

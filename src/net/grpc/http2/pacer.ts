@@ -94,16 +94,16 @@ export class Pacer {
   readonly #nowMs: () => number;
   /** How many of `sentBytes` have a PING after them, and how many the peer has read. */
   #markedBytes = 0;
-  #takenBytes = 0;
+  #ackedBytes = 0;
   /** Counts the bytes outside bursts, and those of them that the peer has read. */
   #unpacedBytes = 0;
-  #unpacedTakenBytes = 0;
+  #unpacedAckedBytes = 0;
   #answeredAtMs = -Infinity;
-  #judgedAtMs = -Infinity;
+  #measuredAtMs = -Infinity;
   #usedAtMs = -Infinity;
   #windowBytes = FIRST_WINDOW_BYTES;
   /** The window size estimated from the previous PING ack. */
-  #fittingBytes = Infinity;
+  #lastWindowEstimate = Infinity;
   /**
    * The estimated round-trip time: the minimum of the last two probes and later acks, since a probe may queue behind
    * other traffic.
@@ -134,12 +134,12 @@ export class Pacer {
   get isFull(): boolean {
     if (this.#burst !== null) return false;
     if (this.#probe !== "none") return true;
-    if (this.sentBytes === this.#takenBytes) return false;
+    if (this.sentBytes === this.#ackedBytes) return false;
     return this.#availableBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
   }
 
   get #availableBytes(): number {
-    return this.#windowBytes - (this.sentBytes - this.#takenBytes);
+    return this.#windowBytes - (this.sentBytes - this.#ackedBytes);
   }
 
   get #fullBurstBytes(): number {
@@ -154,19 +154,19 @@ export class Pacer {
    * the next PING.
    */
   get silentFromMs(): number {
-    return this.#answeredAtMs + Math.min(this.#markedBytes - this.#takenBytes, STEP_BYTES) / MIN_BYTES_PER_MS;
+    return this.#answeredAtMs + Math.min(this.#markedBytes - this.#ackedBytes, STEP_BYTES) / MIN_BYTES_PER_MS;
   }
 
   /** Returns whether the peer has read what was sent when `sentBytes` had this value. */
-  hasTaken(sentBytes: number): boolean {
-    return this.#takenBytes >= Math.min(sentBytes, this.#markedBytes);
+  isAcked(sentBytes: number): boolean {
+    return this.#ackedBytes >= Math.min(sentBytes, this.#markedBytes);
   }
 
   /** Refreshes the round-trip time if it is stale. Called while no request is outstanding, when a probe delays nothing. */
   idle(): void {
-    this.#unpacedTakenBytes = this.#unpacedBytes;
+    this.#unpacedAckedBytes = this.#unpacedBytes;
     const sentAtMs = this.#nowMs();
-    if (sentAtMs - this.#lastProbe.atMs <= PROBE_MS || this.sentBytes > this.#takenBytes) return;
+    if (sentAtMs - this.#lastProbe.atMs <= PROBE_MS || this.sentBytes > this.#ackedBytes) return;
     this.#lastProbe.atMs = sentAtMs;
     this.#link.ping(() => this.#probed(sentAtMs, this.#nowMs()));
     this.#link.ping();
@@ -184,11 +184,11 @@ export class Pacer {
 
   /** Returns whether a small message may be sent whole right now, without `admit`. That requires that no burst is in flight. */
   admitsAtOnce(byteLength: number): boolean {
-    return this.#burst === null && this.sentBytes === this.#takenBytes && this.#needsNoBurst(byteLength);
+    return this.#burst === null && this.sentBytes === this.#ackedBytes && this.#needsNoBurst(byteLength);
   }
 
   #needsNoBurst(byteLength: number): boolean {
-    const unpacedBytes = this.#unpacedBytes - this.#unpacedTakenBytes + byteLength;
+    const unpacedBytes = this.#unpacedBytes - this.#unpacedAckedBytes + byteLength;
     if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
     const nowMs = this.#nowMs();
     if (nowMs - Math.max(this.#usedAtMs, this.#answeredAtMs) > IDLE_MS) {
@@ -205,23 +205,23 @@ export class Pacer {
     this.sentBytes += byteLength;
     const bytes = this.sentBytes - burst.start;
     if (isComplete || bytes >= burst.maxBytes) {
-      const flightBytes = this.sentBytes - this.#takenBytes;
+      const flightBytes = this.sentBytes - this.#ackedBytes;
       this.#burst = null;
-      this.#markPromptly((nowMs) => {
+      this.#sendPromptProgressPing((nowMs) => {
         this.#resize(flightBytes, nowMs - burst.beganAtMs);
-        this.#judge(bytes, burst.beganAtMs, nowMs);
+        this.#detectSlowLink(bytes, burst.beganAtMs, nowMs);
       });
     } else if (this.sentBytes - this.#markedBytes >= STEP_BYTES) {
-      this.#mark(() => {});
+      this.#sendProgressPing(() => {});
     }
   }
 
   #sendProbe(): void {
     const sentAtMs = this.#nowMs();
     this.#probe = "sent";
-    this.#markPromptly((atMs) => {
+    this.#sendPromptProgressPing((atMs) => {
       this.#probed(sentAtMs, atMs);
-      this.#explainDelay(atMs - sentAtMs);
+      this.#classifyDelay(atMs - sentAtMs);
       this.#probe = this.#suddenDelay === null ? "none" : "due";
     });
   }
@@ -232,7 +232,7 @@ export class Pacer {
     this.#lastProbe = { ms, atMs };
   }
 
-  #explainDelay(probeMs: number): void {
+  #classifyDelay(probeMs: number): void {
     const delay = this.#suddenDelay;
     if (delay === null) return;
     if (Math.abs(probeMs - delay.ms) <= BURST_MS) {
@@ -243,24 +243,24 @@ export class Pacer {
     this.#suddenDelay = null;
   }
 
-  #mark(onAnswer: (nowMs: number) => void): void {
+  #sendProgressPing(onAnswer: (nowMs: number) => void): void {
     const { sentBytes } = this;
     const unpacedBytes = this.#unpacedBytes;
     this.#markedBytes = sentBytes;
     this.#link.ping(() => {
       this.#answeredAtMs = this.#nowMs();
-      if (sentBytes > this.#takenBytes) this.#listener.progressed?.();
-      this.#takenBytes = sentBytes;
-      this.#unpacedTakenBytes = Math.max(this.#unpacedTakenBytes, unpacedBytes);
+      if (sentBytes > this.#ackedBytes) this.#listener.progressed?.();
+      this.#ackedBytes = sentBytes;
+      this.#unpacedAckedBytes = Math.max(this.#unpacedAckedBytes, unpacedBytes);
       onAnswer(this.#answeredAtMs);
-      if (this.#probe === "due" && this.#takenBytes === this.sentBytes) this.#sendProbe();
+      if (this.#probe === "due" && this.#ackedBytes === this.sentBytes) this.#sendProbe();
       this.#link.resume();
     });
   }
 
   /** Sends a progress PING and a second one, because RaftKV delays an ack unless another PING follows (outbox.ts). */
-  #markPromptly(onAnswer: (nowMs: number) => void): void {
-    this.#mark(onAnswer);
+  #sendPromptProgressPing(onAnswer: (nowMs: number) => void): void {
+    this.#sendProgressPing(onAnswer);
     this.#link.ping();
   }
 
@@ -277,11 +277,11 @@ export class Pacer {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {
       // Shrink only to the larger of the last two estimates: a single late ack may be just a busy event loop.
-      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#fittingBytes);
+      const shownBytes = Math.max(MIN_BURST_BYTES, fittingBytes, this.#lastWindowEstimate);
       this.#windowBytes = Math.min(this.#windowBytes, shownBytes);
       if (this.#probe === "none" && this.#nowMs() - this.#lastProbe.atMs > PROBE_MS) this.#probe = "due";
     }
-    this.#fittingBytes = fittingBytes;
+    this.#lastWindowEstimate = fittingBytes;
   }
 
   #noteLate(ms: number): void {
@@ -300,9 +300,9 @@ export class Pacer {
   }
 
   /** Measures throughput and reports a slow link. Ignores short bursts whose duration is dominated by latency. */
-  #judge(bytes: number, beganAtMs: number, nowMs: number): void {
-    const ms = nowMs - Math.max(beganAtMs, this.#judgedAtMs);
-    this.#judgedAtMs = nowMs;
+  #detectSlowLink(bytes: number, beganAtMs: number, nowMs: number): void {
+    const ms = nowMs - Math.max(beganAtMs, this.#measuredAtMs);
+    this.#measuredAtMs = nowMs;
     if (nowMs - beganAtMs < this.#roundTripMs + BURST_MS / 2 && bytes < SLOW_BYTES_PER_MS * ms) return;
     const measured = this.#measured;
     measured.bytes += bytes;

@@ -10,8 +10,8 @@ import type { StreamTable } from "./stream-table.ts";
  * Connection-level windows. They are replenished as data arrives, so they only bound what a peer sends before it sees
  * smaller stream windows.
  */
-const CLIENT_SENDS_BYTES = 1024 * 1024;
-const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
+const CLIENT_CONNECTION_WINDOW = 1024 * 1024;
+const TRUSTED_CONNECTION_WINDOW = 16 * 1024 * 1024;
 
 /** A client gets a WINDOW_UPDATE after this many bytes. During a slow upload, nothing else shows it that the server is alive. */
 const CLIENT_UPDATE_BYTES = 64 * 1024;
@@ -26,8 +26,8 @@ const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
 const NARROW_WINDOW_BYTES = 1024;
 
 /** The memory that a connection may hold before its stream windows shrink: normally, and under memory pressure. */
-const MUCH_BYTES = 4 * 1024 * 1024;
-const LITTLE_BYTES = 128 * 1024;
+const SHRINK_THRESHOLD_BYTES = 4 * 1024 * 1024;
+const LOW_MEMORY_THRESHOLD_BYTES = 128 * 1024;
 
 /** The baseline memory of an open stream, which smaller windows cannot reduce. */
 const IDLE_STREAM_BYTES = 2048;
@@ -44,7 +44,7 @@ export class ReceiveWindow {
   readonly #outbox: Outbox;
   readonly #streams: StreamTable;
   readonly #memory: MemoryAccount;
-  readonly #wideBytes: number;
+  readonly #defaultWindowBytes: number;
   readonly #isClient: boolean;
   /** What is left of the connection's window. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
@@ -61,7 +61,7 @@ export class ReceiveWindow {
     this.#streams = streams;
     this.#memory = memory;
     this.streamWindowBytes = streamWindowBytes;
-    this.#wideBytes = streamWindowBytes;
+    this.#defaultWindowBytes = streamWindowBytes;
     this.#isClient = isClient;
   }
 
@@ -69,11 +69,15 @@ export class ReceiveWindow {
   received(byteLength: number): void {
     const isTrusted = this.#isClient || this.#memory.isUrgent;
     const heldBytes = isTrusted ? 0 : this.#memory.heldBytes - this.#streams.size * IDLE_STREAM_BYTES;
-    if (heldBytes > (this.#memory.budget.isTight ? LITTLE_BYTES : MUCH_BYTES))
+    if (
+      heldBytes >
+      (this.#memory.budget.needsSmallWindows ? LOW_MEMORY_THRESHOLD_BYTES : SHRINK_THRESHOLD_BYTES)
+    )
       this.#resize(NARROW_WINDOW_BYTES);
-    else if (heldBytes <= 0) this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#wideBytes);
+    else if (heldBytes <= 0)
+      this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#defaultWindowBytes);
     this.#windowBytes -= byteLength;
-    const fullBytes = isTrusted ? TRUSTED_SENDS_BYTES : CLIENT_SENDS_BYTES;
+    const fullBytes = isTrusted ? TRUSTED_CONNECTION_WINDOW : CLIENT_CONNECTION_WINDOW;
     if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : CLIENT_UPDATE_BYTES)) return;
     this.updateWindow(0, fullBytes - this.#windowBytes);
     this.#windowBytes = fullBytes;
@@ -87,16 +91,16 @@ export class ReceiveWindow {
   /** Reserves memory for a message that exceeds its stream's window, and opens the window once that is granted. */
   claimRest(stream: Stream): void {
     if (this.#memory.isUrgent) return stream.openWindow(stream.missingBytes);
-    if (stream.arrival?.isGranted === false) return;
+    if (stream.inboundMemory?.isGranted === false) return;
     // Release the previous message's reservation.
-    stream.releaseArrival();
+    stream.releaseInbound();
     const open = (): void => {
       stream.openWindow(stream.missingBytes);
       this.stalls.progressed();
     };
     this.stalls.beforeClaim();
-    stream.arrival = this.#memory.arriving.claim(Math.max(stream.missingBytes, MIN_CLAIM_BYTES), open);
-    if (stream.arrival.isGranted) open();
+    stream.inboundMemory = this.#memory.arriving.claim(Math.max(stream.missingBytes, MIN_CLAIM_BYTES), open);
+    if (stream.inboundMemory.isGranted) open();
     else this.stalls.waiting();
   }
 
@@ -112,8 +116,8 @@ export class ReceiveWindow {
       const wasOpen = stream.receiveWindowBytes > 0;
       stream.receiveWindowBytes += growth;
       if (stream.missingBytes === 0) {
-        if (wasOpen && stream.receiveWindowBytes <= 0) stream.allow();
-      } else if (stream.arrival?.isGranted === true) stream.openWindow(stream.missingBytes);
+        if (wasOpen && stream.receiveWindowBytes <= 0) stream.replenishWindow();
+      } else if (stream.inboundMemory?.isGranted === true) stream.openWindow(stream.missingBytes);
       else stream.allowRest(stream.missingBytes);
     }
   }

@@ -43,7 +43,7 @@ export abstract class RecordReader {
   }
 
   /** Whether memory is reserved for the whole record, so that its buffer can be allocated at full size. */
-  protected get hasRoom(): boolean {
+  protected get hasReservedMemory(): boolean {
     return false;
   }
 
@@ -81,7 +81,9 @@ export abstract class RecordReader {
     const byteLength = Math.min(end - at, this.#neededBytes - this.#partialBytes);
     const partialBytes = this.#partialBytes + byteLength;
     if (this.#partial === null || this.#partial.length < partialBytes) {
-      const wantedBytes = this.hasRoom ? this.#neededBytes : Math.min(2 * partialBytes, this.#neededBytes);
+      const wantedBytes = this.hasReservedMemory
+        ? this.#neededBytes
+        : Math.min(2 * partialBytes, this.#neededBytes);
       const larger = this.allocate(Math.max(MIN_CAPACITY_BYTES, wantedBytes));
       this.#partial?.copy(larger, 0, 0, this.#partialBytes);
       this.#partial = larger;

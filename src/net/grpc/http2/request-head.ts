@@ -19,10 +19,10 @@ export function requestHead(fields: readonly HeaderField[]): RequestHead {
   for (const field of fields) {
     if (field.isPseudo) {
       if (previous?.isPseudo === false) throw malformed("a pseudo-header field after others");
-      if (field.name === ":method") method = only(field, method);
-      else if (field.name === ":scheme") scheme = only(field, scheme);
-      else if (field.name === ":path") path = only(field, path);
-      else if (field.name === ":authority") authority = only(field, authority);
+      if (field.name === ":method") method = uniqueValue(field, method);
+      else if (field.name === ":scheme") scheme = uniqueValue(field, scheme);
+      else if (field.name === ":path") path = uniqueValue(field, path);
+      else if (field.name === ":authority") authority = uniqueValue(field, authority);
       else throw malformed(`${field.name} in a request`);
     }
     previous = field;
@@ -33,7 +33,7 @@ export function requestHead(fields: readonly HeaderField[]): RequestHead {
 }
 
 /** Returns the value of a field that may occur once. */
-function only({ name, value }: HeaderField, earlier: string | null): string {
+function uniqueValue({ name, value }: HeaderField, earlier: string | null): string {
   if (earlier !== null) throw malformed(`${name} occurs twice`);
   return value;
 }
@@ -45,7 +45,7 @@ export function checkTrailers(fields: readonly HeaderField[], isLast: boolean): 
 }
 
 /** Returns the value of the first field with the name. */
-export function valueOf(fields: readonly HeaderField[], name: string): string | null {
+export function headerValue(fields: readonly HeaderField[], name: string): string | null {
   for (const field of fields) if (field.name === name) return field.value;
   return null;
 }

@@ -12,7 +12,7 @@
  */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
-import type { Share } from "./memory-semaphore.ts";
+import type { ClientShare } from "./memory-semaphore.ts";
 import type { Stream } from "./stream.ts";
 
 const CHECK_MS = 10;
@@ -21,15 +21,16 @@ const CHECK_MS = 10;
 const MAX_PING_CHECKS = 100;
 
 /** The part of the memory budget that one connection may claim: enough for HAProxy's 100 streams with 1.5 MiB each. */
-const OWN_PART = 3 / 8;
+const MAX_OWN_FRACTION = 3 / 8;
 
 /**
  * A stalled connection gets more memory only while other connections hold less than this fraction of the budget. The
  * one that grew last can then always finish, instead of several stopping halfway.
  */
-const OTHERS_PART = 1 / 4;
+const MAX_OTHERS_FRACTION = 1 / 4;
 
-const TOO_MANY = "too many large requests arrive at once on this connection: send fewer at a time";
+const TOO_MANY_REQUESTS_MESSAGE =
+  "too many large requests arrive at once on this connection: send fewer at a time";
 
 /** A period in which no data has arrived for the requests that have reserved memory. */
 interface Silence {
@@ -45,7 +46,7 @@ export class StallWatch {
   /** Called when requests are refused. */
   onRefused: ((reason: string) => void) | null = null;
   readonly #memory: MemoryAccount;
-  readonly #share: Share;
+  readonly #share: ClientShare;
   readonly #streams: Iterable<Stream>;
   readonly #outbox: Pick<Outbox, "ping">;
   /** The memory that this connection may reserve without queueing. Stalls raise it. */
@@ -80,11 +81,11 @@ export class StallWatch {
 
   #overdraw(isStalled: boolean): void {
     const share = this.#share;
-    const maxOthersBytes = OTHERS_PART * this.#memory.budget.maxBytes;
+    const maxOthersBytes = MAX_OTHERS_FRACTION * this.#memory.budget.maxBytes;
     share.overdraw(
       () =>
         share.claimedBytes < this.#allowedBytes &&
-        share.room.privateBytes - (isStalled ? share.claimedBytes : 0) < maxOthersBytes,
+        share.semaphore.privateBytes - (isStalled ? share.claimedBytes : 0) < maxOthersBytes,
     );
   }
 
@@ -128,26 +129,26 @@ export class StallWatch {
   }
 
   #stalled(silence: Silence): void {
-    const { claimedBytes, room } = this.#share;
+    const { claimedBytes, semaphore } = this.#share;
     const { maxBytes, stallMs } = this.#memory.budget;
-    this.#allowedBytes = Math.min(2 * claimedBytes, OWN_PART * maxBytes);
+    this.#allowedBytes = Math.min(2 * claimedBytes, MAX_OWN_FRACTION * maxBytes);
     this.#overdraw(true);
     if (this.#hasProgress) return;
     // Waiting helps only while other connections give memory back.
-    if (claimedBytes < this.#allowedBytes && room.privateBytes !== silence.privateBytes) {
-      silence.privateBytes = room.privateBytes;
+    if (claimedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
+      silence.privateBytes = semaphore.privateBytes;
       silence.sinceMs = performance.now();
     }
     if (performance.now() - silence.sinceMs < stallMs / 5) return;
     this.#silence = null;
     // The client may have cancelled the requests that held memory, which ends the deadlock.
     if (![...this.#streams].some(isArriving)) return;
-    this.onRefused?.(TOO_MANY);
+    this.onRefused?.(TOO_MANY_REQUESTS_MESSAGE);
     for (const stream of this.#streams)
-      if (stream.arrival?.isGranted === false) stream.listener?.refuse?.(TOO_MANY);
+      if (stream.inboundMemory?.isGranted === false) stream.listener?.refuse?.(TOO_MANY_REQUESTS_MESSAGE);
   }
 }
 
-function isArriving({ arrival, missingBytes }: Stream): boolean {
-  return arrival?.isGranted === true && missingBytes > 0;
+function isArriving({ inboundMemory, missingBytes }: Stream): boolean {
+  return inboundMemory?.isGranted === true && missingBytes > 0;
 }

@@ -40,7 +40,7 @@ export class StreamTable {
     const open = this.#open;
     // Most frames open a stream, or belong to the newest one.
     let stream = open.at(-1);
-    if (stream !== undefined && stream.id > id) stream = open[this.#placeOf(id)];
+    if (stream !== undefined && stream.id > id) stream = open[this.#indexOf(id)];
     return stream?.id === id ? stream : undefined;
   }
 
@@ -75,7 +75,7 @@ export class StreamTable {
   /** Removes a stream that is closed. If its handler still works, `forgetAbandoned` must follow. */
   remove(stream: Stream): void {
     if (this.#open[0] === stream) this.#open.shift();
-    else this.#open.splice(this.#placeOf(stream.id), 1);
+    else this.#open.splice(this.#indexOf(stream.id), 1);
     if (stream.isBusy) this.#abandoned += 1;
   }
 
@@ -90,7 +90,7 @@ export class StreamTable {
       throw new ConnectionError(ERROR.protocol, `a frame for stream ${id}, which was never opened`);
   }
 
-  #placeOf(id: number): number {
+  #indexOf(id: number): number {
     const open = this.#open;
     return firstWhere(0, open.length, (at) => (open[at]?.id ?? 0) >= id);
   }

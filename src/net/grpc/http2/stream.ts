@@ -2,7 +2,7 @@ import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { FixedFields } from "./hpack/header-encoder.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
-import type { Claim } from "./memory-semaphore.ts";
+import type { MemoryReservation } from "./memory-semaphore.ts";
 
 /** How a stream ended. */
 export type StreamEnd =
@@ -43,7 +43,7 @@ export interface OutgoingData {
   sentBytes: number;
   readonly isLast: boolean;
   /** Produces the message's next chunk. Null if `content` is the whole message. */
-  readonly nextPiece: (() => Uint8Array) | null;
+  readonly nextChunk: (() => Uint8Array) | null;
   /** The total size of the chunks not produced yet. */
   unmadeBytes: number;
   /** Whether the first chunk has been sent. */
@@ -118,13 +118,13 @@ export class Stream {
   /** The number of bytes of the incoming message that have not arrived yet. */
   missingBytes = 0;
   /** The memory reserved for an incoming message that is larger than the window. */
-  arrival: Claim | null = null;
-  /** Whether `arrival` is held until `releaseArrival`, rather than only until the message is complete. */
-  keepsArrival = false;
+  inboundMemory: MemoryReservation | null = null;
+  /** Whether `inboundMemory` is held until `releaseInbound`, rather than only until the message is complete. */
+  keepsInbound = false;
   /** The memory reserved for an outgoing message that is produced as it is sent. */
-  departure: Claim | null = null;
-  /** Whether `departure` is held until the stream closes, rather than only until the message is sent. */
-  keepsDeparture = false;
+  outboundMemory: MemoryReservation | null = null;
+  /** Whether `outboundMemory` is held until the stream closes, rather than only until the message is sent. */
+  keepsOutbound = false;
   traffic: Traffic | null = null;
   messages: MessageCounts | null = null;
 
@@ -155,7 +155,7 @@ export class Stream {
       content,
       sentBytes: 0,
       isLast,
-      nextPiece: null,
+      nextChunk: null,
       unmadeBytes: 0,
       hasBegun: false,
     });
@@ -169,15 +169,15 @@ export class Stream {
     return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.dataAtOnce(this, head, rest);
   }
 
-  /** Sends `byteLength` bytes in chunks, calling `nextPiece` whenever the next one can be sent. */
-  sendPieces(byteLength: number, nextPiece: () => Uint8Array): void {
+  /** Sends `byteLength` bytes in chunks, calling `nextChunk` whenever the next one can be sent. */
+  sendChunks(byteLength: number, nextChunk: () => Uint8Array): void {
     if (this.isClosed) return;
     this.#queue({
       kind: "data",
-      content: nextPiece,
+      content: nextChunk,
       sentBytes: 0,
       isLast: false,
-      nextPiece,
+      nextChunk,
       unmadeBytes: byteLength,
       hasBegun: false,
     });
@@ -191,7 +191,7 @@ export class Stream {
   }
 
   /** Replenishes the receive window. The peer stops sending until this is called, which bounds the memory of a busy listener. */
-  allow(): void {
+  replenishWindow(): void {
     // An update for every small message would cost more than it helps.
     const { streamWindowBytes } = this.#owner.receiveWindow;
     if (2 * this.receiveWindowBytes < streamWindowBytes) this.openWindow(streamWindowBytes);
@@ -202,23 +202,23 @@ export class Stream {
    * the number of bytes still missing, which is 0 for a complete message.
    */
   allowRest(missingBytes: number): void {
-    if (this.arrival?.isGranted === true && missingBytes !== this.missingBytes)
+    if (this.inboundMemory?.isGranted === true && missingBytes !== this.missingBytes)
       this.#owner.receiveWindow.stalls.progressed();
     this.missingBytes = missingBytes;
     if (missingBytes === 0) {
-      if (this.arrival?.isGranted === false || !this.keepsArrival) this.releaseArrival();
+      if (this.inboundMemory?.isGranted === false || !this.keepsInbound) this.releaseInbound();
     } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.claimRest(this);
   }
 
   /** Returns the stream's reservation for outgoing data, and makes one if there is none. */
-  claimDeparture(bytes: number, onGranted: () => void): Claim {
-    if (this.departure?.isReleased === false) return this.departure;
-    this.departure = this.claimLeaving(bytes, onGranted);
-    return this.departure;
+  ensureOutbound(bytes: number, onGranted: () => void): MemoryReservation {
+    if (this.outboundMemory?.isReleased === false) return this.outboundMemory;
+    this.outboundMemory = this.reserveOutbound(bytes, onGranted);
+    return this.outboundMemory;
   }
 
   /** Reserves memory for an outgoing message. It is released if the peer stops reading this stream while others wait. */
-  claimLeaving(bytes: number, onGranted: () => void): Claim {
+  reserveOutbound(bytes: number, onGranted: () => void): MemoryReservation {
     const claim = this.memory.leaving.claim(bytes, onGranted);
     let seenFrames = -1;
     claim.isStalled = () => {
@@ -229,10 +229,10 @@ export class Stream {
     return claim;
   }
 
-  releaseArrival(): void {
-    const { arrival } = this;
-    this.arrival = null;
-    arrival?.release();
+  releaseInbound(): void {
+    const { inboundMemory } = this;
+    this.inboundMemory = null;
+    inboundMemory?.release();
   }
 
   /** Lets the peer send at least `byteLength` bytes from now on. */
@@ -264,8 +264,8 @@ export class Stream {
     this.holdUnsent(-this.unsentBytes);
     this.isClosed = true;
     this.queue.length = 0;
-    this.releaseArrival();
-    this.departure?.release();
+    this.releaseInbound();
+    this.outboundMemory?.release();
   }
 
   /**

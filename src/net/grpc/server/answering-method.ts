@@ -3,11 +3,11 @@
  * much overhead.
  */
 import { frameMessage } from "../message.ts";
-import { MESSAGE_BYTES } from "../message-stream.ts";
+import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
-import { CALL_BYTES } from "./call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /** How many messages of one stream are served at a time. */
 const MAX_IN_FLIGHT = 1000;
@@ -21,7 +21,7 @@ export type ServeMessage = (request: Buffer) => Promise<Buffer>;
  * Returns a method that serves each message as if it were a call of its own, and answers in order. `begin` is called for each
  * stream. It may end the stream later with `fail`, which takes what ServeMessage rejects with.
  */
-export function answering(
+export function requestResponseStream(
   begin: (call: ServerCall, fail: (error: unknown) => void) => ServeMessage,
   turns: TurnQueue,
 ): Method {
@@ -41,7 +41,7 @@ class AnsweredStream implements CallHandler, Task {
   #isQueued = false;
   #hasEnded = false;
 
-  constructor(call: ServerCall, begin: Parameters<typeof answering>[0], turns: TurnQueue) {
+  constructor(call: ServerCall, begin: Parameters<typeof requestResponseStream>[0], turns: TurnQueue) {
     this.#call = call;
     this.#turns = turns;
     const { remainingMs } = call;
@@ -53,8 +53,8 @@ class AnsweredStream implements CallHandler, Task {
   message(message: Buffer): void {
     const call = this.#call;
     if (call.isOver) return;
-    if (message.length <= CALL_BYTES) call.record.request ??= message;
-    call.hold(message.length + MESSAGE_BYTES);
+    if (message.length <= CALL_OVERHEAD_BYTES) call.record.request ??= message;
+    call.hold(message.length + MESSAGE_OVERHEAD_BYTES);
     this.#requests.push(message);
     this.#advance(false);
   }
@@ -111,7 +111,7 @@ class AnsweredStream implements CallHandler, Task {
 
   #send(requestBytes: number): void {
     if (this.#call.isOver) return;
-    this.#call.hold(-requestBytes - MESSAGE_BYTES);
+    this.#call.hold(-requestBytes - MESSAGE_OVERHEAD_BYTES);
     for (let next = this.#answers[0]?.response; next; next = this.#answers[0]?.response) {
       this.#answers.shift();
       this.#call.send(frameMessage(next));

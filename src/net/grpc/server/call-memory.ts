@@ -1,17 +1,17 @@
 /** The share that one call has of its server's memory budget (../README.md). */
-import type { Claim } from "../http2/memory-semaphore.ts";
+import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { GzipRequests } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
 /** The estimated memory overhead of a call being served. It limits such calls to 1,024 per connection and 3,072 in total. */
-export const CALL_BYTES = 4096;
+export const CALL_OVERHEAD_BYTES = 4096;
 
 export class CallMemory {
   /** The call's decompressor, which holds a memory reservation of its own. Null without compression. */
-  gzip: Pick<GzipRequests, "releaseRoom"> | null = null;
+  gzip: Pick<GzipRequests, "releaseMemory"> | null = null;
   readonly #stream: Stream;
-  #claim: Claim | null = null;
-  #onRoom: (() => void) | null = null;
+  #claim: MemoryReservation | null = null;
+  #onGranted: (() => void) | null = null;
   #isOver = false;
 
   constructor(stream: Stream) {
@@ -19,8 +19,8 @@ export class CallMemory {
   }
 
   /** Keeps the memory reserved for receiving the request until `claim` is granted. */
-  keepArrival(): void {
-    this.#stream.keepsArrival = true;
+  keepRequestMemory(): void {
+    this.#stream.keepsInbound = true;
   }
 
   /**
@@ -30,10 +30,10 @@ export class CallMemory {
   claim(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
     this.#claim = stream.memory.serving.claim(bytes, () => {
-      stream.releaseArrival();
+      stream.releaseInbound();
       waiter.granted();
     });
-    if (this.#claim.isGranted) stream.releaseArrival();
+    if (this.#claim.isGranted) stream.releaseInbound();
     return this.#claim.isGranted;
   }
 
@@ -43,54 +43,56 @@ export class CallMemory {
   }
 
   /** Releases the memory reserved for receiving the request, before a long wait for anything other than `claim`. */
-  stepAside(): void {
-    this.#stream.releaseArrival();
-    this.gzip?.releaseRoom();
+  releaseRequestMemory(): void {
+    this.#stream.releaseInbound();
+    this.gzip?.releaseMemory();
   }
 
   /**
    * Resolves when memory for building a large response is reserved, or the call is over. It is held until the response
    * is sent.
    */
-  roomForAnswer(bytes: number): Promise<void> {
+  waitForResponseMemory(bytes: number): Promise<void> {
     return new Promise((resolve) => {
-      this.#onRoom = resolve;
-      if (this.#isOver || this.#stream.claimDeparture(bytes, resolve).isGranted) resolve();
-      this.#stream.departure?.growTo(bytes);
+      this.#onGranted = resolve;
+      if (this.#isOver || this.#stream.ensureOutbound(bytes, resolve).isGranted) resolve();
+      this.#stream.outboundMemory?.growTo(bytes);
     });
   }
 
   /**
    * Reserves memory for a proxied response until the call closes. Returns whether it is granted at once;
-   * `roomForAnswer` waits for it. The client now controls how long the call lasts, so `keptBytes` count only against
+   * `waitForResponseMemory` waits for it. The client now controls how long the call lasts, so `keptBytes` count only against
    * that client's limit.
    */
   reserveAnswer(bytes: number, keptBytes: number): boolean {
     if (this.#isOver) return false;
     const stream = this.#stream;
-    stream.keepsDeparture = true;
-    const departure = (stream.departure ??= stream.memory.leaving.claim(bytes, () => this.#onRoom?.()));
+    stream.keepsOutbound = true;
+    const departure = (stream.outboundMemory ??= stream.memory.leaving.claim(bytes, () =>
+      this.#onGranted?.(),
+    ));
     departure.resize(bytes);
     this.#claim?.makePrivate();
-    this.#claim?.resize(CALL_BYTES + keptBytes);
+    this.#claim?.resize(CALL_OVERHEAD_BYTES + keptBytes);
     return departure.isGranted;
   }
 
   /** Reserves memory for one message of a proxied stream. The caller must release it. */
-  claimMessage(bytes: number, onGranted: () => void): Claim {
-    return this.#stream.claimLeaving(bytes, onGranted);
+  claimMessage(bytes: number, onGranted: () => void): MemoryReservation {
+    return this.#stream.reserveOutbound(bytes, onGranted);
   }
 
   /** Ends the waits of a call that was answered or cancelled. */
   callEnded(): void {
     this.#isOver = true;
-    this.#onRoom?.();
+    this.#onGranted?.();
   }
 
   /** Releases a finished handler's memory, except for the bytes that the client has yet to read. */
   workEnded(hasLongMessage: boolean): void {
-    const { unsentBytes, keepsDeparture } = this.#stream;
-    if (unsentBytes === 0 || hasLongMessage || keepsDeparture) return this.releaseClaim();
+    const { unsentBytes, keepsOutbound } = this.#stream;
+    if (unsentBytes === 0 || hasLongMessage || keepsOutbound) return this.releaseClaim();
     // Unread responses count against this client's limit, so it cannot request more without reading.
     this.#claim?.makePrivate();
     this.#claim?.resize(unsentBytes);

@@ -1,5 +1,5 @@
 /** A connection without calls, which shows when the server's process ends. */
-import { Connection } from "../http2/connection.ts";
+import { Http2Connection } from "../http2/connection.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
 import { isRefusal } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
@@ -22,7 +22,7 @@ export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void
   // Register these listeners before the Connection's, so that `end` is set when it calls `onClose`.
   socket.on("error", (error: Error) => (end ??= isRefusal(error) ? "refused" : "failed"));
   for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
-  const connection = new Connection(socket, {
+  const connection = new Http2Connection(socket, {
     role: "client",
     memory: new MemoryBudget(Infinity),
     streamWindowBytes: STREAM_WINDOW_BYTES,

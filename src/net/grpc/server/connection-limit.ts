@@ -8,7 +8,7 @@ import { descriptorShares } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /** Classifies a call on a spare connection. "member" and "probe" calls are served, and a member's connection is never evicted. */
-export type Caller = "member" | "probe" | "client";
+export type CallerClass = "member" | "probe" | "client";
 
 export class ConnectionLimit {
   /** The connections that were refused or closed because of the limit. */
@@ -104,7 +104,7 @@ export class PortConnections {
   }
 
   /** Returns whether a spare connection may serve a call. It becomes an ordinary connection if one has closed meanwhile. */
-  admitCall(socket: ByteStream, caller: Caller): boolean {
+  admitCall(socket: ByteStream, caller: CallerClass): boolean {
     if (this.limit.add(socket)) return this.#spare.delete(socket);
     if (caller === "member") this.#spare.set(socket, true);
     if (caller !== "client" || this.#spare.get(socket) === true) return true;
@@ -118,10 +118,10 @@ export class PortConnections {
   }
 }
 
-let ofProcess: ConnectionLimit | null = null;
+let sharedLimit: ConnectionLimit | null = null;
 
 /** Returns the limit that the ports of this process share. */
 export function processConnectionLimit(): ConnectionLimit {
-  ofProcess ??= new ConnectionLimit(descriptorShares().connections, descriptorShares().spareConnections);
-  return ofProcess;
+  sharedLimit ??= new ConnectionLimit(descriptorShares().connections, descriptorShares().spareConnections);
+  return sharedLimit;
 }

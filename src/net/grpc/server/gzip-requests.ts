@@ -4,7 +4,7 @@
  * 16 KB can become 16 MB and take 50 ms. So a message waits for memory, and is decompressed on another thread, up to the limit for messages.
  */
 import { gunzip } from "node:zlib";
-import type { Claim } from "../http2/memory-semaphore.ts";
+import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { Stream } from "../http2/stream.ts";
 import type { MessageReceiver } from "../message.ts";
 import { GrpcError, STATUS } from "../status.ts";
@@ -27,7 +27,7 @@ export class GzipRequests implements Handler {
   readonly #fail: (error: GrpcError) => void;
   /** The undelivered messages. The first is being decompressed. */
   #waiting: { readonly bytes: Buffer; readonly isCompressed: boolean }[] = [];
-  #claim: Claim | null = null;
+  #claim: MemoryReservation | null = null;
   #hasEnded = false;
   #isClosed = false;
 
@@ -58,7 +58,7 @@ export class GzipRequests implements Handler {
   }
 
   /** Releases the decompression memory, once all messages have been delivered. */
-  releaseRoom(): void {
+  releaseMemory(): void {
     if (!this.isBusy) this.#claim?.release();
   }
 
@@ -79,7 +79,7 @@ export class GzipRequests implements Handler {
     // The gzip trailer's last four bytes give the uncompressed size.
     const announced = bytes.length < 4 ? 0 : bytes.readUInt32LE(bytes.length - 4);
     const claimed = Math.max(MIN_CLAIM_BYTES, Math.min(announced, this.#maxMessageBytes));
-    const start = (): void => inLine(() => this.#inflate(bytes));
+    const start = (): void => runSerially(() => this.#inflate(bytes));
     this.#claim?.release();
     this.#claim = this.#stream.memory.inflating.claim(claimed, start);
     if (this.#claim.isGranted) start();
@@ -87,12 +87,12 @@ export class GzipRequests implements Handler {
 
   async #inflate(bytes: Buffer): Promise<void> {
     if (this.#isClosed) return;
-    const outcome = await inflated(bytes, this.#maxMessageBytes);
+    const outcome = await decompress(bytes, this.#maxMessageBytes);
     if (this.#isClosed) return;
     try {
       if (outcome instanceof GrpcError) throw outcome;
       // A unary call keeps its reservation until it ends, because its request may still be queued.
-      if (this.#stream.keepsArrival) this.#claim?.resize(outcome.length);
+      if (this.#stream.keepsInbound) this.#claim?.resize(outcome.length);
       else this.#claim?.release();
       this.#passFirst(outcome);
       while (this.#waiting[0]?.isCompressed === false) this.#passFirst(this.#waiting[0].bytes);
@@ -110,15 +110,15 @@ export class GzipRequests implements Handler {
   }
 }
 
-let line = Promise.resolve();
+let jobQueue = Promise.resolve();
 
 /** Runs one job at a time, so that decompression cannot occupy the thread pool that also fsyncs the Raft log. */
-function inLine(job: () => Promise<void>): void {
-  line = line.then(job);
+function runSerially(job: () => Promise<void>): void {
+  jobQueue = jobQueue.then(job);
 }
 
 /** Decompresses a message, or resolves to an error with grpc-go's wording. */
-function inflated(bytes: Buffer, maxBytes: number): Promise<Buffer | GrpcError> {
+function decompress(bytes: Buffer, maxBytes: number): Promise<Buffer | GrpcError> {
   return new Promise((resolve) => {
     gunzip(bytes, { maxOutputLength: maxBytes, chunkSize: 64 * 1024 }, (error, message) => {
       // Copy a short result, which is a view that would keep zlib's 64 KiB chunk alive.

@@ -1,9 +1,9 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
-import { part } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/part.ts";
 import { PREFIX_BYTES } from "../message.ts";
 import { encodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
-import { CALL_BYTES } from "./call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 import type { CallHandler, Method, ServerCall } from "./server-call.ts";
 
 /**
@@ -42,12 +42,12 @@ class MultiplexedCalls implements CallHandler {
     const stream = this.#stream;
     if (message.length < REQUEST_START) throw new GrpcError(STATUS.internal, "a request without an id");
     const id = message.readUInt32BE(0);
-    const heldBytes = CALL_BYTES + message.length;
+    const heldBytes = CALL_OVERHEAD_BYTES + message.length;
     this.#inFlight += 1;
     stream.hold(heldBytes);
     // A client that does not read its answers gets no more window.
     if (stream.isDrained) stream.allowMore();
-    this.#serve(part(message, REQUEST_START, message.length), stream, (outcome) => {
+    this.#serve(sliceOrCopy(message, REQUEST_START, message.length), stream, (outcome) => {
       this.#inFlight -= 1;
       stream.hold(-heldBytes);
       if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));

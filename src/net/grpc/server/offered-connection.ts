@@ -6,10 +6,10 @@ import { TcpSocket, type ByteStream } from "../tcp-socket.ts";
 /** The preamble of a reverse connection. No other protocol on these ports begins with a zero byte. */
 const GREETING = "\0offer ";
 
-type Taker = (connection: ByteStream, text: string) => void;
+type ReverseConnectionHandler = (connection: ByteStream, text: string) => void;
 
 /** The handler for reverse connections on each port. */
-const takers = new Map<number, Taker>();
+const handlersByPort = new Map<number, ReverseConnectionHandler>();
 
 /** Opens a reverse connection to `address`, and sends the short `text` in its preamble. */
 export function offerConnection(address: string, ip: string, text: string): ByteStream {
@@ -19,8 +19,8 @@ export function offerConnection(address: string, ip: string, text: string): Byte
 }
 
 /** Registers `take` for the reverse connections that arrive at a plaintext port. `take` must close them. */
-export function takeOffers(port: number, take: Taker): void {
-  takers.set(port, take);
+export function takeOffers(port: number, take: ReverseConnectionHandler): void {
+  handlersByPort.set(port, take);
 }
 
 /** Adds detection of reverse connections to a socket handler. A fragmented preamble is missed, and its sender retries later. */
@@ -29,7 +29,8 @@ export function withOffers(plain: SocketHandler<TcpSocket>): SocketHandler<TcpSo
     ...plain,
     data(socket, bytes) {
       const { data: connection } = socket;
-      const take = connection.hasBegun || bytes[0] !== 0 ? undefined : takers.get(connection.localPort ?? 0);
+      const take =
+        connection.hasBegun || bytes[0] !== 0 ? undefined : handlersByPort.get(connection.localPort ?? 0);
       connection.hasBegun = true;
       if (take === undefined || bytes.toString("latin1", 0, GREETING.length) !== GREETING) {
         return void connection.emit("data", bytes);

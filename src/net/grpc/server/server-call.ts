@@ -4,9 +4,15 @@ import { GzipRequests } from "./gzip-requests.ts";
 import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
-import { checkTrailers, valueOf } from "../http2/request-head.ts";
+import { checkTrailers, headerValue } from "../http2/request-head.ts";
 import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "../http2/stream.ts";
-import { MessageReader, PREFIX_BYTES, prefixOf, sendMessage, type MessageReceiver } from "../message.ts";
+import {
+  MessageReader,
+  PREFIX_BYTES,
+  lengthPrefixOf,
+  sendMessage,
+  type MessageReceiver,
+} from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
 import {
   callErrorOf,
@@ -69,7 +75,7 @@ const ACCEPT_ENCODING = new HeaderField("grpc-accept-encoding", "identity,gzip")
  * Spreads error responses over turns of the event loop. A call queued here still counts against its connection's limit.
  * Otherwise 141 KB of calls to an unknown method would stall a leader for seconds.
  */
-const errors = new TurnQueue();
+const errorQueue = new TurnQueue();
 
 export class ServerCall implements StreamListener {
   /** Called when the client gives up, or the connection is lost. */
@@ -112,7 +118,7 @@ export class ServerCall implements StreamListener {
     this.#fields = fields;
     for (const { name } of fields) this.#nameLengths |= 1 << name.length;
     this.memory = new CallMemory(stream);
-    const timeout = valueOf(fields, "grpc-timeout");
+    const timeout = headerValue(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
     this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
     const encoding = this.header("grpc-encoding") ?? "identity";
@@ -152,7 +158,7 @@ export class ServerCall implements StreamListener {
 
   /** Returns the first value of a name in the metadata; null if there is none. */
   header(name: string): string | null {
-    return (this.#nameLengths & (1 << name.length)) === 0 ? null : valueOf(this.#fields, name);
+    return (this.#nameLengths & (1 << name.length)) === 0 ? null : headerValue(this.#fields, name);
   }
 
   /** Milliseconds until the client gives up, 0 when it has; null: it has no deadline. */
@@ -241,17 +247,17 @@ export class ServerCall implements StreamListener {
     let restBytes = byteLength;
     let hasPrefix = false;
     this.sendHeaders();
-    stream.sendPieces(PREFIX_BYTES + byteLength, () => {
+    stream.sendChunks(PREFIX_BYTES + byteLength, () => {
       if (!hasPrefix) {
         hasPrefix = true;
-        return prefixOf(byteLength);
+        return lengthPrefixOf(byteLength);
       }
       try {
-        const piece = iterator.next();
-        assert(piece.done !== true, "the pieces of a message are as long as announced");
-        restBytes -= piece.value.length;
+        const chunk = iterator.next();
+        assert(chunk.done !== true, "the pieces of a message are as long as announced");
+        restBytes -= chunk.value.length;
         if (restBytes === 0) finish();
-        return piece.value;
+        return chunk.value;
       } catch (error) {
         const known = callErrorOf(error);
         if (known === null) throw error;
@@ -301,10 +307,10 @@ export class ServerCall implements StreamListener {
   end(trailers: Metadata = NO_METADATA): void {
     if (!this.#isOver) {
       this.sendHeaders();
-      this.#over(STATUS.ok);
+      this.#markEnded(STATUS.ok);
       this.#stream.sendTrailers(SUCCESS, metadataFields(trailers));
     }
-    this.#reader?.giveBack();
+    this.#reader?.releaseBuffer();
     this.#finishWork();
   }
 
@@ -321,7 +327,7 @@ export class ServerCall implements StreamListener {
 
   /** Reopens the flow-control window after the received messages have been handled. */
   allowMore(): void {
-    if (this.#gzip?.isBusy !== true) this.#stream.allow();
+    if (this.#gzip?.isBusy !== true) this.#stream.replenishWindow();
   }
 
   headers(fields: readonly HeaderField[], isLast: boolean): void {
@@ -363,7 +369,7 @@ export class ServerCall implements StreamListener {
   #cancel(status: number, isLost: boolean): void {
     if (this.#isOver) return;
     const { onCancelled } = this;
-    this.#over(status);
+    this.#markEnded(status);
     this.#isLost = isLost;
     onCancelled?.();
     this.#handler?.cancelled();
@@ -375,7 +381,7 @@ export class ServerCall implements StreamListener {
     this.#handler?.cancelled();
   }
 
-  #over(status: number): void {
+  #markEnded(status: number): void {
     this.#isOver = true;
     this.#gzip?.close();
     // Drop the callback: it may keep the request in memory for as long as the client leaves the response unread.
@@ -389,11 +395,11 @@ export class ServerCall implements StreamListener {
 
   #finish(error: GrpcError): void {
     if (this.#isOver) return;
-    this.#over(error.status);
-    if (errors.hasTime) return this.#sendError(error);
+    this.#markEnded(error.status);
+    if (errorQueue.hasTime) return this.#sendError(error);
     this.#isErrorQueued = true;
     this.#stream.beginWork();
-    errors.add({
+    errorQueue.add({
       run: () => {
         this.#sendError(error);
         this.#isErrorQueued = false;

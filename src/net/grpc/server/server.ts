@@ -5,16 +5,16 @@
 import type { ByteStream } from "../tcp-socket.ts";
 import { Http1Connection, type HttpHandler } from "../http1/http1.ts";
 import { HttpCall } from "../http1/http-call.ts";
-import { Connection, PREFACE } from "../http2/connection.ts";
+import { Http2Connection, PREFACE } from "../http2/connection.ts";
 import { FRAME, FRAME_HEADER_BYTES } from "../http2/frame.ts";
 import type { HeaderField } from "../http2/hpack/header-table.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
-import { requestHead, valueOf } from "../http2/request-head.ts";
+import { requestHead, headerValue } from "../http2/request-head.ts";
 import type { Stream } from "../http2/stream.ts";
 import {
   PortConnections,
   processConnectionLimit,
-  type Caller,
+  type CallerClass,
   type ConnectionLimit,
 } from "./connection-limit.ts";
 import { Listener } from "./listener.ts";
@@ -51,7 +51,7 @@ export interface GrpcServerOptions {
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
   /** Tells which calls are still served beyond the limit of connections. Default: none. */
-  readonly callerOf?: (path: string) => Caller;
+  readonly callerOf?: (path: string) => CallerClass;
   /**
    * The memory budget of all connections together. Clients are slowed down long before it is reached
    * (memory-budget.ts). Above a quarter of it, connections that read nothing for `stallMs` are closed; above all of it,
@@ -93,13 +93,13 @@ export class GrpcServer {
   readonly #turns: TurnQueue;
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
-  #speaksLast: boolean;
+  #defersHandshake: boolean;
   /** Callbacks that resume the connections held back by `speaksLastUntil`. */
-  readonly #unanswered = new Set<() => void>();
+  readonly #deferredHandshakes = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
-    this.#speaksLast = options.speaksLastUntil !== undefined;
-    void options.speaksLastUntil?.then(() => this.#speak());
+    this.#defersHandshake = options.speaksLastUntil !== undefined;
+    void options.speaksLastUntil?.then(() => this.#releaseHandshakes());
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
@@ -107,7 +107,7 @@ export class GrpcServer {
     const limit = options.connectionLimit ?? processConnectionLimit();
     this.#admission = new PortConnections(limit, (socket, reason) => this.#refused(socket, reason));
     this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) =>
-      this.#serve(socket, this.#speaksLast),
+      this.#serve(socket, this.#defersHandshake),
     );
   }
 
@@ -126,9 +126,9 @@ export class GrpcServer {
     this.#serve(socket, false);
   }
 
-  #speak(): void {
-    this.#speaksLast = false;
-    for (const resume of this.#unanswered) resume();
+  #releaseHandshakes(): void {
+    this.#defersHandshake = false;
+    for (const resume of this.#deferredHandshakes) resume();
   }
 
   #serve(socket: ByteStream, speaksLast: boolean): void {
@@ -143,7 +143,7 @@ export class GrpcServer {
     const resume = (): void => detectProtocol(Buffer.alloc(0));
     socket.once("close", () => {
       clearTimeout(timer);
-      this.#unanswered.delete(resume);
+      this.#deferredHandshakes.delete(resume);
     });
     const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
     socket.on("error", failed);
@@ -151,14 +151,14 @@ export class GrpcServer {
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      const isUnanswered = speaksLast && this.#speaksLast && awaitsServer(received);
-      if (isUnanswered) this.#unanswered.add(resume);
+      const isUnanswered = speaksLast && this.#defersHandshake && awaitsServer(received);
+      if (isUnanswered) this.#deferredHandshakes.add(resume);
       if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
       if (received.length < HTTP2_START.length || isUnanswered) {
         start = received;
         return;
       }
-      this.#unanswered.delete(resume);
+      this.#deferredHandshakes.delete(resume);
       this.#connections.delete(undetected);
       socket.off("data", detectProtocol);
       socket.off("end", giveUp);
@@ -204,7 +204,7 @@ export class GrpcServer {
     this.#state = "draining";
     this.#listener.close();
     for (const [connection, socket] of this.#connections) {
-      if (!(connection instanceof Connection)) connection.drain();
+      if (!(connection instanceof Http2Connection)) connection.drain();
       // An internal connection belongs to a request that is being served.
       else if (!connection.memory.isUrgent && socket.isInternal !== true) connection.announceDrain();
     }
@@ -252,8 +252,8 @@ export class GrpcServer {
   }
 
   /** With a `refusal`, the first call gets it as its error, and the connection closes. */
-  #serveHttp2(socket: ByteStream, refusal: string | null): Connection {
-    const connection: Connection = new Connection(socket, {
+  #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
+    const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",
       memory: this.#memory,
       turns: this.#turns,
@@ -278,7 +278,7 @@ export class GrpcServer {
   #accept(socket: ByteStream, stream: Stream, fields: readonly HeaderField[], isLast: boolean): boolean {
     const refusal = socket.refusal ?? null;
     const head = requestHead(fields);
-    if (head.method !== "POST" || !isGrpc(valueOf(fields, "content-type"))) {
+    if (head.method !== "POST" || !isGrpc(headerValue(fields, "content-type"))) {
       const call = new HttpCall(socket, stream, head, this.#httpHandler(refusal), this.#maxBodyBytes);
       stream.listener = call;
       if (isLast) call.ended();
@@ -316,11 +316,11 @@ export function methodOf(options: GrpcServerOptions, call: ServerCall, path: str
 }
 
 function isUrgent(connection: object): boolean {
-  return connection instanceof Connection && connection.memory.isUrgent;
+  return connection instanceof Http2Connection && connection.memory.isUrgent;
 }
 
 function hasUnaryCall(connection: object): boolean {
-  if (!(connection instanceof Connection)) return false;
+  if (!(connection instanceof Http2Connection)) return false;
   return [...connection.streams].some(({ listener }) => listener instanceof ServerCall && listener.isUnary);
 }
 

@@ -4,9 +4,9 @@ import { type CallHandler, type Method, type ServerCall } from "./server-call.ts
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import { TurnQueue } from "./turn-queue.ts";
 import { raise } from "../tcp-socket.ts";
-import { CALL_BYTES } from "./call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
-const OWN_TURNS = new TurnQueue();
+const DEFAULT_TURN_QUEUE = new TurnQueue();
 
 /**
  * Serves a call with any number of messages in both directions. The call succeeds when the promise resolves, and ends
@@ -15,7 +15,7 @@ const OWN_TURNS = new TurnQueue();
 export type ServeStream = (stream: ServerStream) => Promise<void>;
 
 /** Returns a streaming method. It yields to `turns` between messages, so that a flood of empty ones cannot stall the server. */
-export function streaming(serve: ServeStream, turns: TurnQueue = OWN_TURNS): Method {
+export function streaming(serve: ServeStream, turns: TurnQueue = DEFAULT_TURN_QUEUE): Method {
   return (call) => {
     const stream = new ServerStream(call, turns);
     void run(serve, stream);
@@ -69,7 +69,7 @@ export class ServerStream extends MessageStream implements CallHandler {
   }
 
   /** Resolves when `signal` has aborted. */
-  over(): Promise<void> {
+  whenAborted(): Promise<void> {
     const { signal } = this;
     return new Promise((resolve) => {
       if (signal.aborted) resolve();
@@ -78,7 +78,7 @@ export class ServerStream extends MessageStream implements CallHandler {
   }
 
   override message(message: Buffer): void {
-    if (!this.call.isOver && message.length <= CALL_BYTES) this.call.record.request ??= message;
+    if (!this.call.isOver && message.length <= CALL_OVERHEAD_BYTES) this.call.record.request ??= message;
     super.message(message);
   }
 

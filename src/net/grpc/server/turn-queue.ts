@@ -3,7 +3,7 @@ import { firstWhere } from "../../../base/bisect.ts";
 /** How long queued tasks may run in one turn of the event loop. */
 const TURN_MS = 5;
 
-/** The pause after bulk work (`rest`) lasts at most this many turns of the event loop, and at most about REST_MS. */
+/** The pause after bulk work (`pauseAfterBulkWork`) lasts at most this many turns of the event loop, and at most about REST_MS. */
 const REST_TURNS = 3;
 const REST_MS = 1;
 
@@ -53,7 +53,7 @@ export class TurnQueue {
   readonly clock: TurnClock;
   readonly #lanes = new WeakMap<object, Lane>();
   /** The lanes with tasks, in the order of `usedMs`. */
-  readonly #due: Lane[] = [];
+  readonly #runnable: Lane[] = [];
   /** The scheduler's virtual time: the `usedMs` that the most recently run lane had when it was picked. */
   #usedMs = 0;
   #running: Lane | null = null;
@@ -72,7 +72,7 @@ export class TurnQueue {
     }
     this.#restingTurns = 0;
     this.#endsAtMs = null;
-    if (this.#due.length === 0) return;
+    if (this.#runnable.length === 0) return;
     this.#pausesMs.shift();
     this.#pausesMs.push(pauseMs);
     this.#runTasks();
@@ -84,7 +84,7 @@ export class TurnQueue {
 
   /** Whether a task may run at once: no other one is queued, and there is time left in this turn. */
   get hasTime(): boolean {
-    return this.#due.length === 0 && this.#running === null && this.clock.nowMs() < this.#turnEndsAtMs();
+    return this.#runnable.length === 0 && this.#running === null && this.clock.nowMs() < this.#turnEndsAtMs();
   }
 
   add(task: Task, owner: object = this): void {
@@ -99,7 +99,7 @@ export class TurnQueue {
    * Pauses tasks for the rest of this turn and the next few, unless other work fills those. Called after bulk work:
    * another client's write needs two or three turns at each server, and would otherwise wait behind bulk work in each.
    */
-  rest(): void {
+  pauseAfterBulkWork(): void {
     const startMs = this.#turnEndsAtMs() - TURN_MS;
     const nowMs = this.clock.nowMs();
     if (nowMs - startMs < TASK_SHARE * Math.min(...this.#pausesMs)) return;
@@ -116,7 +116,7 @@ export class TurnQueue {
   }
 
   #enter(lane: Lane): void {
-    const due = this.#due;
+    const due = this.#runnable;
     lane.usedMs = Math.max(lane.usedMs, this.#usedMs);
     const place = firstWhere(0, due.length, (at) => (due[at]?.usedMs ?? 0) > lane.usedMs);
     due.splice(place, 0, lane);
@@ -133,7 +133,7 @@ export class TurnQueue {
 
   #runTasks(): void {
     for (let nowMs = this.clock.nowMs(); nowMs < this.#turnEndsAtMs();) {
-      const lane = this.#due.shift();
+      const lane = this.#runnable.shift();
       if (lane === undefined) return;
       this.#usedMs = lane.usedMs;
       this.#running = lane;
@@ -151,7 +151,7 @@ export class TurnQueue {
 let lastTurn = Promise.resolve();
 
 /** Resolves for one caller in each turn of the event loop. It is for asynchronous work, whose time a TurnQueue cannot measure. */
-export function ownTurn(): Promise<void> {
+export function waitForOwnTurn(): Promise<void> {
   lastTurn = lastTurn.then(() => new Promise((resolve) => setImmediate(resolve)));
   return lastTurn;
 }

@@ -1,14 +1,20 @@
-import type { CallEnd, CallOptions, ClientCall, ResponseHandler, UnaryDone } from "../client/client-call.ts";
+import type {
+  CallEnd,
+  GrpcCallOptions,
+  ClientCall,
+  ResponseHandler,
+  UnaryDone,
+} from "../client/client-call.ts";
 import type { GrpcClient } from "../client/client.ts";
 import type { SharedContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
 /** Sends one framed message (message.ts) and waits for one. */
-export function callUnary(
+export function sendUnaryRequest(
   client: GrpcClient,
   path: string,
   request: SharedContent,
-  options: CallOptions,
+  options: GrpcCallOptions,
   done: UnaryDone,
   began?: ResponseHandler["began"],
 ): ClientCall {

@@ -2,7 +2,7 @@ import { defined } from "../../../base/assert.ts";
 import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
-import { CALL_BYTES } from "./call-memory.ts";
+import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 
 /**
  * Serves one message. It must answer with `call.send` and `call.end`, or with `call.fail`, now or later, also if the
@@ -35,14 +35,14 @@ class UnaryCall implements CallHandler, Task {
   #request: Buffer | null = null;
 
   readonly #answerSize: AnswerSize | null;
-  #waitsForRoom = false;
+  #waitsForMemory = false;
 
   constructor(call: ServerCall, serve: ServeUnary, queue: TurnQueue | null, answerSize: AnswerSize | null) {
     this.#call = call;
     this.#serve = serve;
     this.#queue = queue;
     this.#answerSize = answerSize;
-    if (queue !== null) call.memory.keepArrival();
+    if (queue !== null) call.memory.keepRequestMemory();
   }
 
   get isUnary(): boolean {
@@ -62,17 +62,17 @@ class UnaryCall implements CallHandler, Task {
     if (this.#request === null) throw new GrpcError(STATUS.internal, "no request message");
     const call = this.#call;
     const queue = this.#queue;
-    const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
+    const bytes = CALL_OVERHEAD_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
     call.beginWork();
     if (queue === null) return this.run();
-    this.#waitsForRoom = !call.memory.claim(bytes, this);
-    if (this.#waitsForRoom) return;
+    this.#waitsForMemory = !call.memory.claim(bytes, this);
+    if (this.#waitsForMemory) return;
     if (queue.hasTime) this.run();
     else queue.add(this, call.connection);
   }
 
   granted(): void {
-    this.#waitsForRoom = false;
+    this.#waitsForMemory = false;
     this.#queue?.add(this, this.#call.connection);
   }
 
@@ -94,7 +94,7 @@ class UnaryCall implements CallHandler, Task {
   }
 
   cancelled(): void {
-    if (this.#waitsForRoom) this.#call.fail(CANCELLED);
+    if (this.#waitsForMemory) this.#call.fail(CANCELLED);
   }
 
   drained(): void {}

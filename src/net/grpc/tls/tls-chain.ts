@@ -36,7 +36,7 @@ const PURPOSES: Readonly<Record<Purpose, string>> = {
   client: "2b06010505070302",
 };
 const ANY_PURPOSE = "551d2500";
-const UNDERSTOOD: ReadonlySet<string> = new Set(Object.values(EXTENSION));
+const KNOWN_EXTENSIONS: ReadonlySet<string> = new Set(Object.values(EXTENSION));
 /** policyMappings, policyConstraints and inhibitAnyPolicy restrict a chain also if they are not critical. */
 const POLICY_RULES: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
 /** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
@@ -90,7 +90,7 @@ export function verifiedChain(
     const strong = strongChains.getOrInsertComputed(trusted, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
-    const considered = isAccepted ? presented : withMissing(presented.slice(0, MAX_PRESENTED), intermediates);
+    const considered = isAccepted ? presented : unionOf(presented.slice(0, MAX_PRESENTED), intermediates);
     const { chains, deadEnd } = signedChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The library does not tell which chain it has verified. If one is weak, another one must pass all checks here.
@@ -104,7 +104,7 @@ export function verifiedChain(
     if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
     const isAllowed = (chain: Chain): boolean =>
       algorithmProblem(chain) === null &&
-      (isAccepted || isLibraryGap(libraryError, chain, [...trusted, ...considered]));
+      (isAccepted || isFalseRejection(libraryError, chain, [...trusted, ...considered]));
     const cause =
       weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
     return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${HOW_TO_ALLOW}`;
@@ -120,7 +120,7 @@ function signedChains(
 ): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
   let signatures = 0;
   let deadEnd = UNTRUSTED;
-  const issuers = withMissing(trusted, intermediates);
+  const issuers = unionOf(trusted, intermediates);
   const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
     if (includes(trusted, last)) return [chain];
     return issuers.flatMap((issuer) => {
@@ -137,7 +137,7 @@ function signedChains(
   return { chains, deadEnd };
 }
 
-function withMissing(certificates: Chain, further: Chain): Chain {
+function unionOf(certificates: Chain, further: Chain): Chain {
   return [...certificates, ...further.filter((each) => !includes(certificates, each))];
 }
 
@@ -158,7 +158,7 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
  * Returns whether the TLS library's error is a known false rejection: anyExtendedKeyUsage, IP name constraints, or two
  * CAs with one name.
  */
-function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean {
+function isFalseRejection(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
   // Errors about name constraints have no code.
@@ -192,7 +192,7 @@ function timeProblem({ validFrom, validTo }: X509Certificate): string | null {
 
 function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): string | null {
   for (const [id, { isCritical }] of extensions) {
-    if (POLICY_RULES.has(id) || (isCritical && !UNDERSTOOD.has(id)))
+    if (POLICY_RULES.has(id) || (isCritical && !KNOWN_EXTENSIONS.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
   }
   const ids = usagesOf({ extensions });

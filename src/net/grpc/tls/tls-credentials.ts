@@ -26,7 +26,7 @@ export type TlsProtocol = Pick<
   "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs" | "secureOptions"
 >;
 
-export interface CertificateEnd {
+export interface CertificateExpiry {
   readonly file: string;
   /** The expiry time, in milliseconds since the epoch. */
   readonly endMs: number;
@@ -51,7 +51,7 @@ export class TlsCredentials implements ChainPolicy {
   /** These three are parsed on first use, and reset to null when the files change. */
   #trusted: Chain | null = null;
   #intermediates: Chain | null = null;
-  #ends: readonly CertificateEnd[] | null = null;
+  #expiries: readonly CertificateExpiry[] | null = null;
   #nextReadAtMs: number;
   /** How often in a row the files could not be used. */
   #failures = 0;
@@ -85,7 +85,7 @@ export class TlsCredentials implements ChainPolicy {
 
   /** The TLS context for a new connection. Reloads the files if that is due. */
   get context(): SecureContext {
-    if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
+    if (performance.now() >= this.#nextReadAtMs) this.#reload();
     return this.#context;
   }
 
@@ -104,19 +104,22 @@ export class TlsCredentials implements ChainPolicy {
    * The expiry of the certificate file and of the CA file. For a CA bundle, that is the latest expiry among the
    * certificate's issuers, or among all CAs if none is an issuer.
    */
-  get ends(): readonly CertificateEnd[] {
-    if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
-    if (this.#ends !== null) return this.#ends;
+  get ends(): readonly CertificateExpiry[] {
+    if (performance.now() >= this.#nextReadAtMs) this.#reload();
+    if (this.#expiries !== null) return this.#expiries;
     const chain = certificatesIn(this.#texts[1]);
     const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
-    this.#ends = [
-      { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(endOf)) },
-      { file: this.#files.ca, endMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(endOf)) },
+    this.#expiries = [
+      { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(expiryOf)) },
+      {
+        file: this.#files.ca,
+        endMs: Math.max(...(issuers.length > 0 ? issuers : this.trusted).map(expiryOf)),
+      },
     ].filter(({ endMs }) => Number.isFinite(endMs));
-    return this.#ends;
+    return this.#expiries;
   }
 
-  #readAgain(): void {
+  #reload(): void {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
     try {
       const texts = readTexts(this.#files);
@@ -125,7 +128,7 @@ export class TlsCredentials implements ChainPolicy {
         this.#texts = texts;
         this.#trusted = null;
         this.#intermediates = null;
-        this.#ends = null;
+        this.#expiries = null;
       }
       this.#failures = 0;
     } catch (error) {
@@ -138,7 +141,7 @@ export class TlsCredentials implements ChainPolicy {
 
 /** Returns the texts of ca, cert and key. */
 function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
-  return [ca, cert, key].map((path) => (path === null ? "" : usable(path, () => readPem(path))));
+  return [ca, cert, key].map((path) => (path === null ? "" : withFileError(path, () => readPem(path))));
 }
 
 /** Checks the texts one by one: the errors of `createSecureContext` name no file. */
@@ -147,31 +150,34 @@ function contextOf(
   [ca = "", cert = "", key = ""]: readonly string[],
   protocol: TlsProtocol,
 ): SecureContext {
-  usable(files.ca, () => new X509Certificate(ca));
+  withFileError(files.ca, () => new X509Certificate(ca));
   // Every certificate in the file is trusted, also an intermediate CA without its root.
   const options = { ca, allowPartialTrustChain: true, minVersion: "TLSv1.2", ...protocol } as const;
   if (files.cert === null || files.key === null) return createSecureContext(options);
-  const certificate = usable(files.cert, () => new X509Certificate(cert));
-  const privateKey = usable(files.key, () => createPrivateKey(key));
+  const certificate = withFileError(files.cert, () => new X509Certificate(cert));
+  const privateKey = withFileError(files.key, () => createPrivateKey(key));
   if (!certificate.checkPrivateKey(privateKey)) {
     throw new RaftKvError("failedPrecondition", `${files.key} is not the key of ${files.cert}`);
   }
   // Reject early: without the digitalSignature usage, the TLS library can serve only with an RSA key.
-  if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
+  if (
+    privateKey.asymmetricKeyType !== "rsa" &&
+    withFileError(files.cert, () => forbidsSignatures(certificate))
+  ) {
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }
-  return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
+  return withFileError(files.cert, () => createSecureContext({ ...options, cert, key }));
 }
 
-function endOf({ validTo }: X509Certificate): number {
+function expiryOf({ validTo }: X509Certificate): number {
   return Date.parse(validTo);
 }
 
 function certificatesIn(text: string = ""): Chain {
-  return (text.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+  return (text.match(PEM_CERTIFICATES) ?? []).flatMap(parseCertificateOrSkip);
 }
 
-function readable(pem: string): Chain {
+function parseCertificateOrSkip(pem: string): Chain {
   try {
     return [new X509Certificate(pem)];
   } catch {
@@ -179,7 +185,7 @@ function readable(pem: string): Chain {
   }
 }
 
-function usable<T>(path: string, use: () => T): T {
+function withFileError<T>(path: string, use: () => T): T {
   try {
     return use();
   } catch (error) {

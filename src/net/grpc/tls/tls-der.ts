@@ -85,7 +85,7 @@ export function forbidsSignatures(certificate: X509Certificate): boolean {
 export function revokedSerials(file: Buffer): readonly RevokedSerials[] {
   const blocks = [...pemText(file).matchAll(/-----BEGIN X509 CRL-----([^-]*)-----END/g)];
   const encoded = blocks.length === 0 ? [file] : blocks.map(([, text = ""]) => Buffer.from(text, "base64"));
-  if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NO_LIST);
+  if (encoded.some((bytes) => bytes[0] !== SEQUENCE)) throw new Error(NOT_A_CRL);
   return encoded.flatMap(elementsOf).map((list) => {
     const [, issuer] = signedFields(list).filter(({ tag }) => tag === SEQUENCE);
     return { serials: new Set(serialsOf(list)), issuer: nameKey(issuer) };
@@ -97,17 +97,17 @@ export function serialKey(digits: string): string {
   return digits.toUpperCase().replace(/^0+/, "");
 }
 
-const NO_LIST = "it is no certificate revocation list";
+const NOT_A_CRL = "it is no certificate revocation list";
 
 function serialsOf(list: Element): readonly string[] {
   const fields = signedFields(list);
   // A CRL's entries follow thisUpdate and nextUpdate. A certificate has no times at this level, so it is rejected here.
   const lastTime = fields.findLastIndex(({ tag }) => TIMES.has(tag));
-  if (lastTime < 0) throw new Error(NO_LIST);
+  if (lastTime < 0) throw new Error(NOT_A_CRL);
   const entries = fields[lastTime + 1];
   return childrenOf(entries?.tag === SEQUENCE ? entries : undefined).map((entry) => {
     const [serial] = childrenOf(entry);
-    if (serial?.tag !== INTEGER) throw new Error(NO_LIST);
+    if (serial?.tag !== INTEGER) throw new Error(NOT_A_CRL);
     return serialKey(serial.content.toString("hex"));
   });
 }

@@ -5,7 +5,7 @@ import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
-import { breaksProtocol, hasLeft, libraryError, peerCertificate } from "./tls-socket.ts";
+import { isTlsProtocolError, isConnectionReset, libraryError, peerCertificate } from "./tls-socket.ts";
 import { TurnQueue } from "../server/turn-queue.ts";
 import { trackClient } from "./tls-clients.ts";
 
@@ -39,18 +39,18 @@ const MAX_HELLO_BYTES = 16_384;
 const handshakes = new TurnQueue();
 
 /** The bytes of connections whose handshake is queued. */
-const hellos = new WeakMap<TcpSocket, Buffer>();
+const pendingClientHellos = new WeakMap<TcpSocket, Buffer>();
 
 /** The bytes read from a rejected client: enough for its first request's headers, so that the response can give the reason. */
 const MAX_REFUSED_BYTES = 4096;
 
-const refused = new TurnQueue();
+const rejectedClientQueue = new TurnQueue();
 
 /** How many bytes refused connections have sent. */
 const refusedBytes = new WeakMap<TcpSocket, number>();
 
 /** Bytes received while a certificate is checked against the source address. The socket is paused, so they are few. */
-const held = new WeakMap<TcpSocket, Buffer[]>();
+const bytesAwaitingSourceCheck = new WeakMap<TcpSocket, Buffer[]>();
 
 /** Like `listenTcp`, but the connections use TLS, or are refused. */
 export function listenTls(
@@ -70,7 +70,7 @@ export function listenTls(
       data(socket, bytes) {
         const { data: connection } = socket;
         if (connection.hasBegun) return deliver(connection, bytes);
-        if (bytes[0] === TLS_START || hellos.has(connection)) {
+        if (bytes[0] === TLS_START || pendingClientHellos.has(connection)) {
           return queueHandshake(connection, bytes, (hello) => startTls(socket, hello, tls, encrypted));
         }
         connection.hasBegun = true;
@@ -87,13 +87,13 @@ export function listenTls(
  */
 function deliver(connection: TcpSocket, bytes: Buffer): void {
   if (connection.refusal === null) return void connection.emit("data", bytes);
-  const waiting = held.get(connection);
+  const waiting = bytesAwaitingSourceCheck.get(connection);
   if (waiting !== undefined) return void waiting.push(Buffer.from(bytes));
   const before = refusedBytes.get(connection) ?? 0;
   if (before >= MAX_REFUSED_BYTES) return;
   refusedBytes.set(connection, before + bytes.length);
   const start = Buffer.from(bytes.subarray(0, MAX_REFUSED_BYTES - before));
-  refused.add({
+  rejectedClientQueue.add({
     run() {
       if (!connection.destroyed) connection.emit("data", start);
     },
@@ -102,16 +102,16 @@ function deliver(connection: TcpSocket, bytes: Buffer): void {
 
 /** Collects the first bytes of a connection, and calls `start` with them when it is the connection's turn. */
 function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buffer) => void): void {
-  const earlier = hellos.get(connection);
+  const earlier = pendingClientHellos.get(connection);
   const hello = earlier === undefined ? bytes : Buffer.concat([earlier, bytes]);
   if (hello.length > MAX_HELLO_BYTES) return connection.destroy();
-  hellos.set(connection, hello);
+  pendingClientHellos.set(connection, hello);
   if (earlier !== undefined) return;
   handshakes.add({
     run() {
       connection.hasBegun = true;
-      if (!connection.destroyed) start(hellos.get(connection) ?? hello);
-      hellos.delete(connection);
+      if (!connection.destroyed) start(pendingClientHellos.get(connection) ?? hello);
+      pendingClientHellos.delete(connection);
     },
   });
 }
@@ -152,11 +152,11 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
     data: ({ data }, bytes) => deliver(data, bytes),
     handshake(socket, isComplete, error) {
       if (isComplete) admit(socket, tls);
-      else if (error !== null && !hasLeft(error)) socket.data.emit("error", error);
+      else if (error !== null && !isConnectionReset(error)) socket.data.emit("error", error);
     },
     error(socket, error) {
       // An error other than a TLS protocol error is a bug in a handler, and must end the process.
-      if (breaksProtocol(error)) socket.data.emit("error", error);
+      if (isTlsProtocolError(error)) socket.data.emit("error", error);
       else setImmediate(() => raise(error));
     },
   };
@@ -175,10 +175,10 @@ function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
   if (tls.sourceRefusal === undefined || connection.localPath !== null)
     return void (connection.refusal = null);
   const waiting: Buffer[] = [];
-  held.set(connection, waiting);
+  bytesAwaitingSourceCheck.set(connection, waiting);
   connection.pause();
   const release = (verdict: string | null): void => {
-    held.delete(connection);
+    bytesAwaitingSourceCheck.delete(connection);
     connection.refusal = verdict;
     connection.resume();
     for (const bytes of waiting) if (!connection.destroyed) deliver(connection, bytes);

@@ -6,12 +6,12 @@ import type { Socket } from "bun";
  * Returns whether the peer simply disconnected during the handshake. Healthy clients such as kube-apiserver do; a real
  * failure sends an alert.
  */
-export function hasLeft(error: Error): boolean {
+export function isConnectionReset(error: Error): boolean {
   return "code" in error && error.code === "ECONNRESET";
 }
 
 /** Returns whether the other side has sent an alert, or something that is not TLS. */
-export function breaksProtocol(error: Error): boolean {
+export function isTlsProtocolError(error: Error): boolean {
   return "code" in error && error.code === "EPROTO";
 }
 

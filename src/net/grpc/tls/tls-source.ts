@@ -12,7 +12,7 @@ export interface NameService {
  * Returns whether a certificate's alternative names match the source address. A certificate without any matches every
  * address. Wildcards are also checked through `knownHosts`, because many networks have no reverse DNS.
  */
-export async function isForSource(
+export async function matchesSourceAddress(
   certificate: X509Certificate,
   source: string,
   knownHosts: readonly string[],

@@ -12,7 +12,7 @@ import type { Addresses } from "../../../net/member-addresses.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
-import type { Identity } from "../../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { Resolver } from "../../../net/dialing/resolver.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { Recipient } from "../../../net/wire/wire.ts";
@@ -20,9 +20,9 @@ import type { Incidents } from "../../recording/incidents.ts";
 import type { Intent } from "../model/intent.ts";
 
 /** How long to wait for a Claim after a Raft message. A leader sends one every five seconds; releases before 0.4 send none. */
-const CLAIM_MS = 12_000;
+const CLAIM_TIMEOUT_MS = 12_000;
 
-export class Callers {
+export class CallingClusters {
   /** The number of Raft messages and claims received. A change shows that a startup decision may be outdated. */
   count = 0;
   readonly #clock: Clock;
@@ -53,7 +53,7 @@ export class Callers {
     const creation = intent.kind === "manual" ? intent.creation : null;
     const restoresAlone =
       creation?.kind === "bootstrap" && creation.members.length === 1 && creation.origin?.backupPath;
-    return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_MS ? call.clusterId : null;
+    return restoresAlone || this.#clock.nowMs() < call.atMs + CLAIM_TIMEOUT_MS ? call.clusterId : null;
   }
 
   /** Returns and clears the last claim. */
@@ -99,7 +99,7 @@ export class Callers {
 
 interface ClaimedProcess {
   readonly addresses: Addresses;
-  readonly callers: Callers;
+  readonly callers: CallingClusters;
   readonly log: Logger;
   readonly incidents: Pick<Incidents, "claimed">;
 }
@@ -107,7 +107,7 @@ interface ClaimedProcess {
 /** Returns a running member's handler for the Claim RPC. `sender` is the caller's address. */
 export function claimHandler(
   { addresses, callers, log, incidents }: ClaimedProcess,
-  identity: Identity,
+  identity: ServerIdentity,
   node: Pick<Node, "status">,
 ): (claim: ClaimArgs, sender: string) => Promise<void> {
   const report = connectionLog(

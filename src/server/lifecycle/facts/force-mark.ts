@@ -36,19 +36,19 @@ export class ForceMark {
   }
 
   /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
-  async repeatRefusal(): Promise<void> {
+  async throwIfRefusedBefore(): Promise<void> {
     const why = await this.refusal();
     if (why !== "")
-      throw this.#refused(`it waits for an operator, because an earlier start found that ${why}`);
+      throw this.#refusalError(`it waits for an operator, because an earlier start found that ${why}`);
   }
 
   /** Records the refusal, and rejects with it. */
   async refuse(why: string): Promise<never> {
     await this.set(why);
-    throw this.#refused(why);
+    throw this.#refusalError(why);
   }
 
-  #refused(why: string): RaftKvError {
+  #refusalError(why: string): RaftKvError {
     const how = `To force a cluster here all the same, stop the other members, delete ${this.path}, and start again`;
     return new RaftKvError("failedPrecondition", `--force-new-cluster is refused: ${why}. ${how}`);
   }
@@ -63,9 +63,9 @@ export class ForceMark {
     log.warn(`--force-new-cluster is ignored, because the previous start had it, too. ${how}`);
   }
 
-  /** Keeps the flag from acting on files that are created later. Rejects as `repeatRefusal`. */
+  /** Keeps the flag from acting on files that are created later. Rejects as `throwIfRefusedBefore`. */
   async ignoreWithoutData(log: Logger): Promise<void> {
-    await this.repeatRefusal();
+    await this.throwIfRefusedBefore();
     log.warn(`--force-new-cluster is ignored, because ${dirname(this.path)} has no data`);
     await this.set();
   }

@@ -5,57 +5,57 @@ import type { Clock } from "../../../base/clock.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberOptions } from "../../options.ts";
 import { clustersAmong } from "../model/clusters.ts";
-import { contactsOf, recall, recallClaim } from "../model/contacts.ts";
+import { surveyContacts, rememberSurvey, rememberClaim } from "../model/contacts.ts";
 import { decide } from "../model/decide.ts";
 import {
   type Facts,
-  type Local,
-  NOBODY_ASKED,
-  NOTHING_RECALLED,
+  type LocalState,
+  EMPTY_SURVEY,
+  NO_REMEMBERED_FACTS,
   type NoFiles,
   type OwnFiles,
-  type Recalled,
-  type Survey,
+  type RememberedFacts,
+  type PeerSurvey,
   type SurveyedPeer,
-  holdersAmong,
+  replicasAmong,
   isLeading,
   ownLog,
 } from "../model/facts.ts";
 import { parseOrder } from "../model/order.ts";
-import { isInUse, ownPresence } from "../model/own-presence.ts";
-import { type Platform, type PlatformView, type Poll, peersBetween } from "../model/platform.ts";
+import { isInUse, ownPeerState } from "../model/own-presence.ts";
+import { type Platform, type PlatformView, type PollOptions, peersBetween } from "../model/platform.ts";
 import type { Step } from "../model/step.ts";
 import { confirmLeader } from "../steps/joining.ts";
-import type { Callers } from "./callers.ts";
-import { type SurveyQuery, type Surveyor, takeSurvey } from "./survey.ts";
+import type { CallingClusters } from "./callers.ts";
+import { type SurveyQuery, type SurveyDependencies, takeSurvey } from "./survey.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 /** The timeout for reading the platform (Kubernetes). A member with files must be able to start and stop without it. */
-const PLATFORM_MS = 3000;
-const FRESH: Poll = { maxAgeMs: 0 };
+const PLATFORM_TIMEOUT_MS = 3000;
+const UNCACHED_READ: PollOptions = { maxAgeMs: 0 };
 
 export interface Decision {
   readonly step: Step;
   readonly facts: Facts;
 }
 
-type Wanted = Pick<Survey, "view" | "wanted" | "failure">;
+type DesiredMembers = Pick<PeerSurvey, "view" | "wanted" | "failure">;
 
 export class Observer {
   readonly #options: MemberOptions;
-  readonly #surveyor: () => Surveyor;
-  readonly #callers: Callers;
+  readonly #surveyor: () => SurveyDependencies;
+  readonly #callers: CallingClusters;
   readonly #clock: Clock;
-  #recalled: Recalled = NOTHING_RECALLED;
+  #recalled: RememberedFacts = NO_REMEMBERED_FACTS;
   #waitingSinceMs: number | null = null;
-  #ledAtMs: number;
+  #leaderSeenAtMs: number;
 
-  constructor(options: MemberOptions, surveyor: () => Surveyor, callers: Callers) {
+  constructor(options: MemberOptions, surveyor: () => SurveyDependencies, callers: CallingClusters) {
     this.#options = options;
     this.#surveyor = surveyor;
     this.#callers = callers;
     this.#clock = options.system.clock;
-    this.#ledAtMs = this.#clock.nowMs();
+    this.#leaderSeenAtMs = this.#clock.nowMs();
   }
 
   /** Starts the clock for `Facts.waitedMs`, unless it is already running. */
@@ -64,29 +64,30 @@ export class Observer {
   }
 
   /** Decides the next step, and surveys the peers first if the decision needs that. */
-  async decide(local: Local): Promise<Decision> {
+  async decide(local: LocalState): Promise<Decision> {
     const unasked = this.decideWith(local, null);
     if (unasked.step.kind !== "survey") return unasked;
     assert(local.kind !== "etcd", "a conversion needs no survey");
     // Bypass the backoff just before serving: a sole voter waits only briefly for the cluster record, and must notice
     // if the platform returns.
     const isAboutToServe = local.kind === "files" && local.phase === "opened";
-    const wanted = await this.askWanted(isAboutToServe ? undefined : FRESH);
+    const wanted = await this.readDesiredMembers(isAboutToServe ? undefined : UNCACHED_READ);
     return this.decideWith(local, await this.survey(local, wanted));
   }
 
-  decideWith(local: Local, survey: Survey | null): Decision {
+  decideWith(local: LocalState, survey: PeerSurvey | null): Decision {
     const { intent } = this.#options;
     const nowMs = this.#clock.nowMs();
-    if (survey !== null && intent.kind === "automatic") this.#recalled = recall(this.#recalled, survey);
-    if (this.#seesLeader(local, survey)) this.#ledAtMs = nowMs;
+    if (survey !== null && intent.kind === "automatic")
+      this.#recalled = rememberSurvey(this.#recalled, survey);
+    if (this.#seesLeader(local, survey)) this.#leaderSeenAtMs = nowMs;
     const facts: Facts = {
       intent,
       local,
       survey,
       recalled: this.#withCallers(),
       waitedMs: nowMs - (this.#waitingSinceMs ?? nowMs),
-      leaderlessMs: nowMs - this.#ledAtMs,
+      leaderlessMs: nowMs - this.#leaderSeenAtMs,
     };
     // A serving member can forget a claim after one decision, because the other cluster repeats it while it applies.
     if (local.kind === "files" && local.phase === "serving")
@@ -95,12 +96,13 @@ export class Observer {
   }
 
   /** Resolves to the desired members: from the platform, or else from the list of initial members. */
-  async askWanted(poll?: Poll): Promise<Wanted> {
+  async readDesiredMembers(poll?: PollOptions): Promise<DesiredMembers> {
     const { intent } = this.#options;
-    if (intent.kind === "manual") return NOBODY_ASKED;
+    if (intent.kind === "manual") return EMPTY_SURVEY;
     try {
-      if (intent.platform === null) return { view: null, wanted: await intent.peers.founders(), failure: "" };
-      const view = await readInTime(intent.platform, this.#clock, poll);
+      if (intent.platform === null)
+        return { view: null, wanted: await intent.peers.initialMembers(), failure: "" };
+      const view = await readPlatformWithTimeout(intent.platform, this.#clock, poll);
       return { view, wanted: peersBetween(intent.peers, 0, view.wantedSize), failure: "" };
     } catch (error) {
       return { view: null, wanted: [], failure: expectedError(error).message };
@@ -110,9 +112,9 @@ export class Observer {
   /** Surveys the peers. `changes` overrides the default query, which suits a member that is not serving yet. */
   async survey(
     local: NoFiles | OwnFiles,
-    wanted: Wanted,
+    wanted: DesiredMembers,
     changes: Partial<SurveyQuery> = {},
-  ): Promise<Survey> {
+  ): Promise<PeerSurvey> {
     const { intent } = this.#options;
     const answers = await takeSurvey(this.#surveyor(), { ...this.#queryOf(local, wanted), ...changes });
     if (intent.kind === "manual") return { ...wanted, peers: answers, isRemoved: false };
@@ -124,7 +126,7 @@ export class Observer {
     return { ...wanted, peers, isRemoved: local.kind === "files" && (await this.#isRemoved(local, peers)) };
   }
 
-  #queryOf(local: NoFiles | OwnFiles, wanted: Wanted): SurveyQuery {
+  #queryOf(local: NoFiles | OwnFiles, wanted: DesiredMembers): SurveyQuery {
     const { intent, contacts } = this.#options;
     const recalled = this.#withCallers();
     const own = local.kind === "files" && isInUse(local) ? local : null;
@@ -145,14 +147,14 @@ export class Observer {
         asks: "status",
       };
     }
-    const presence = ownPresence(intent, local, wanted.view);
+    const presence = ownPeerState(intent, local, wanted.view);
     const former = local.kind === "files" && local.replaces ? { clusterId: local.replaces } : null;
     const meant = own ?? wanted.view?.record ?? former ?? recalled.cluster ?? parseOrder(intent.order);
     return {
       ...query,
       clusterId: meant?.clusterId ?? "",
       ownAddress: intent.self.address,
-      contacts: contactsOf(intent, local, wanted, recalled),
+      contacts: surveyContacts(intent, local, wanted, recalled),
       members: presence.kind === "holder" ? presence.members : [],
       asks: "logs",
     };
@@ -175,27 +177,31 @@ export class Observer {
     return typeof confirmed !== "string" && memberOf(confirmed.status.members, local.id) === null;
   }
 
-  #seesLeader(local: Local, survey: Survey | null): boolean {
+  #seesLeader(local: LocalState, survey: PeerSurvey | null): boolean {
     const own = local.kind === "files" && isInUse(local) ? local : null;
     if (own?.phase === "serving") return ownLog(own)?.leaderId !== null;
     const meant = survey?.view?.record ?? own;
-    return holdersAmong(survey?.peers ?? []).some(
+    return replicasAmong(survey?.peers ?? []).some(
       (peer) => isLeading(peer) && peer.clusterId === (meant ?? peer).clusterId,
     );
   }
 
-  #withCallers(): Recalled {
+  #withCallers(): RememberedFacts {
     const claim = this.#callers.takeClaim();
-    if (claim !== null) this.#recalled = recallClaim(this.#recalled, claim);
+    if (claim !== null) this.#recalled = rememberClaim(this.#recalled, claim);
     return { ...this.#recalled, calledBy: this.#callers.calledBy(this.#options.intent) };
   }
 }
 
 /** Reads the platform's state. Rejects with RaftKvError "unavailable" on a failure or timeout. */
-export function readInTime(platform: Platform, clock: Clock, poll?: Poll): Promise<PlatformView> {
+export function readPlatformWithTimeout(
+  platform: Platform,
+  clock: Clock,
+  poll?: PollOptions,
+): Promise<PlatformView> {
   const late = Promise.withResolvers<never>();
-  const timer = clock.setTimer(PLATFORM_MS, () =>
-    late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_MS} ms`)),
+  const timer = clock.setTimer(PLATFORM_TIMEOUT_MS, () =>
+    late.reject(new RaftKvError("unavailable", `no answer within ${PLATFORM_TIMEOUT_MS} ms`)),
   );
   return Promise.race([platform.read(poll), late.promise]).finally(() => timer.cancel());
 }

@@ -1,7 +1,7 @@
 /**
  * What a member with --auto-join knows about its files, and where it keeps those that it has given up.
  *
- *   raftkv-standing.json          a `Mark`. It counts only for the files that it names
+ *   raftkv-standing.json          a `MembershipMark`. It counts only for the files that it names
  *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here
  *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
  *
@@ -23,33 +23,40 @@ import {
   type ServerFiles,
 } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { KnownCluster, Mark } from "../model/facts.ts";
+import type { KnownCluster, MembershipMark } from "../model/facts.ts";
 
 const MARK_FILE = "raftkv-standing.json";
 const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
-const PUT_AWAY = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
+const SET_ASIDE_NAME = /^raftkv-(?:removed|replaced)-(?!unknown-)([\w-]+)-\d+$/;
 const UNFINISHED = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
 
-export interface Place {
+export interface StateLocation {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
 }
 
-export async function markOf({ fs, stateDirectory }: Place, clusterId: string, id: MemberId): Promise<Mark> {
+export async function readMembershipMark(
+  { fs, stateDirectory }: StateLocation,
+  clusterId: string,
+  id: MemberId,
+): Promise<MembershipMark> {
   const mark = parseMark(await fs.readFile(`${stateDirectory}/${MARK_FILE}`));
   return mark?.clusterId === clusterId && mark.id === id ? mark : { clusterId, id, standing: "member" };
 }
 
-function parseMark(bytes: Uint8Array | null): Mark | null {
+function parseMark(bytes: Uint8Array | null): MembershipMark | null {
   try {
-    return JSON.parse(Buffer.from(bytes ?? []).toString()) as Mark | null;
+    return JSON.parse(Buffer.from(bytes ?? []).toString()) as MembershipMark | null;
   } catch {
     return null;
   }
 }
 
 /** Stores the membership status durably. New files get their status before they are created. */
-export async function markFiles({ fs, stateDirectory }: Place, mark: Mark): Promise<void> {
+export async function writeMembershipMark(
+  { fs, stateDirectory }: StateLocation,
+  mark: MembershipMark,
+): Promise<void> {
   const path = `${stateDirectory}/${MARK_FILE}`;
   await makeDirectoryDurably(fs, stateDirectory);
   if (mark.standing !== "member") return replaceFile(fs, path, Buffer.from(`${JSON.stringify(mark)}\n`));
@@ -61,7 +68,7 @@ export async function markFiles({ fs, stateDirectory }: Place, mark: Mark): Prom
  * Moves the member's files into a subdirectory, and resolves to its path. `own` is null for the remains of an
  * interrupted creation.
  */
-export async function putAway(place: Place, own: Mark | null): Promise<string> {
+export async function setMemberFilesAside(place: StateLocation, own: MembershipMark | null): Promise<string> {
   const { fs, stateDirectory } = place;
   const isCovered =
     own?.standing === "removed" &&
@@ -74,11 +81,11 @@ export async function putAway(place: Place, own: Mark | null): Promise<string> {
 }
 
 /** Resolves to a cluster whose files were set aside here, with the members that were running then; null if there is none. */
-export async function earlierCluster({ fs, stateDirectory }: Place): Promise<KnownCluster | null> {
+export async function earlierCluster({ fs, stateDirectory }: StateLocation): Promise<KnownCluster | null> {
   let clusterId: string | null = null;
   const addresses: string[] = [];
   for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
-    const owner = PUT_AWAY.exec(name)?.[1];
+    const owner = SET_ASIDE_NAME.exec(name)?.[1];
     if (owner === undefined) continue;
     clusterId = owner;
     addresses.push(
@@ -88,15 +95,15 @@ export async function earlierCluster({ fs, stateDirectory }: Place): Promise<Kno
   return clusterId === null ? null : { clusterId, addresses };
 }
 
-/** Finishes a `putAway` that was interrupted. */
-export async function finishPuttingAway(place: Place): Promise<void> {
+/** Finishes a `setMemberFilesAside` that was interrupted. */
+export async function finishSettingAside(place: StateLocation): Promise<void> {
   for (const name of (await place.fs.listDirectory(place.stateDirectory)) ?? []) {
     const target = UNFINISHED.exec(name)?.[1];
     if (target !== undefined) await moveAll(place, `${place.stateDirectory}/${target}`);
   }
 }
 
-async function moveAll({ fs, stateDirectory }: Place, target: string): Promise<void> {
+async function moveAll({ fs, stateDirectory }: StateLocation, target: string): Promise<void> {
   await using locks = new AsyncDisposableStack();
   for (const id of await listServers(fs, stateDirectory)) {
     const files = serverFiles(stateDirectory, id);
@@ -116,7 +123,7 @@ async function moveAll({ fs, stateDirectory }: Place, target: string): Promise<v
 }
 
 /** Resolves to the files that removed members of the cluster have left here, the oldest first. */
-export async function listRemoved(place: Place, clusterId: string): Promise<readonly ServerFiles[]> {
+export async function listRemoved(place: StateLocation, clusterId: string): Promise<readonly ServerFiles[]> {
   const prefix = prefixOf("removed", clusterId);
   const found: ServerFiles[] = [];
   for (const number of await numbersOf(place, prefix)) {
@@ -138,7 +145,7 @@ function prefixOf(kind: "removed" | "replaced", clusterId: string): string {
   return `raftkv-${kind}-${encodeURIComponent(clusterId)}-`;
 }
 
-async function numbersOf({ fs, stateDirectory }: Place, prefix: string): Promise<readonly number[]> {
+async function numbersOf({ fs, stateDirectory }: StateLocation, prefix: string): Promise<readonly number[]> {
   return ((await fs.listDirectory(stateDirectory)) ?? [])
     .filter((name) => name.startsWith(prefix))
     .map((name) => Number(name.slice(prefix.length)))

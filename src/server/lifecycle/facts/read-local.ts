@@ -14,11 +14,11 @@
 import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import type { Identity } from "../../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
 import { hasDamagedState, isMarkedDamaged, isMarkedRetired } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import { readNamed } from "../../../engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../../engine/storage/recovery/log-recovery.ts";
 import { rankOfStopped, readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
 import {
   CLAIMED_MARK,
@@ -30,11 +30,11 @@ import {
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import { decodeStateFile, readIdentities } from "../../../engine/storage/state-file.ts";
 import { PeerHint } from "../../peer-hint.ts";
-import type { Condition, Holder, NoFiles, OwnFiles } from "../model/facts.ts";
-import { type Intent, heedsClaims } from "../model/intent.ts";
+import type { FilesCondition, ReplicaState, NoFiles, OwnFiles } from "../model/facts.ts";
+import { type Intent, acceptsClaims } from "../model/intent.ts";
 import { ForceMark } from "./force-mark.ts";
-import { type Place, earlierCluster, markOf } from "./own-files.ts";
-import { holderOf } from "./survey.ts";
+import { type StateLocation, earlierCluster, readMembershipMark } from "./own-files.ts";
+import { replicaStateOf } from "./survey.ts";
 
 export const REFUSED_ORDER_FILE = "raftkv-refused-order";
 
@@ -42,7 +42,7 @@ export const REFUSED_ORDER_FILE = "raftkv-refused-order";
  * Describes the data directory. Reads only small files, unless the state file is damaged. Rejects with RaftKvError if
  * they cannot be read, or are foreign.
  */
-export async function readLocal(place: Place, intent: Intent): Promise<NoFiles | OwnFiles> {
+export async function readLocalState(place: StateLocation, intent: Intent): Promise<NoFiles | OwnFiles> {
   const { fs, stateDirectory } = place;
   const isAutomatic = intent.kind === "automatic";
   const refusedOrder = isAutomatic ? await readText(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`) : "";
@@ -57,7 +57,7 @@ export async function readLocal(place: Place, intent: Intent): Promise<NoFiles |
   const hinted = await new PeerHint(fs, files.directory, clusterId).read();
   return {
     ...(isAutomatic
-      ? await markOf(place, clusterId, serverId)
+      ? await readMembershipMark(place, clusterId, serverId)
       : { clusterId, id: serverId, standing: "member" }),
     kind: "files",
     refusedOrder,
@@ -71,20 +71,25 @@ export async function readLocal(place: Place, intent: Intent): Promise<NoFiles |
   };
 }
 
-function conditionOf(fs: FileSystem, files: ServerFiles, intent: Intent, isStateDamaged: boolean): Condition {
+function conditionOf(
+  fs: FileSystem,
+  files: ServerFiles,
+  intent: Intent,
+  isStateDamaged: boolean,
+): FilesCondition {
   if (fs.exists(`${files.directory}/${OTHER_HISTORY_MARK}`)) return "forked";
-  if (heedsClaims(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
+  if (acceptsClaims(intent) && fs.exists(`${files.directory}/${CLAIMED_MARK}`)) return "claimed";
   if (isMarkedRetired(fs, files)) return "retired";
   return isStateDamaged || isMarkedDamaged(fs, files) ? "damaged" : "intact";
 }
 
-async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise<Identity> {
-  const bytes = await readNamed(fs, stateFile);
+async function readIdentity(fs: FileSystem, { stateFile }: ServerFiles): Promise<ServerIdentity> {
+  const bytes = await readRequiredFile(fs, stateFile);
   return (decodeFormat1State(stateFile, bytes) ?? decodeStateFile(stateFile, bytes)).identity;
 }
 
 /** Recovers the identity when the state file is damaged. That reads the whole log, so a manual intent leaves it to the repair. */
-async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<Identity> {
+async function recoverIdentity(fs: FileSystem, files: ServerFiles, intent: Intent): Promise<ServerIdentity> {
   const { serverId } = files;
   const found = intent.kind === "automatic" ? await readRecoverableState(fs, files, serverId) : null;
   return { serverId, clusterId: found?.clusterId ?? "", members: found?.configuration ?? [] };
@@ -100,9 +105,9 @@ export async function readText(fs: FileSystem, path: string): Promise<string> {
  * than damage.
  */
 export async function examineLog(
-  { fs, stateDirectory }: Place,
+  { fs, stateDirectory }: StateLocation,
   { id, condition, phase }: OwnFiles,
-): Promise<Holder | "unreadable"> {
+): Promise<ReplicaState | "unreadable"> {
   const stopped = await readStoppedServer(fs, stateDirectory, id, true).catch(expectedError);
   if (stopped instanceof RaftKvError) {
     if (stopped.code === "corruption" || condition === "beyondRepair") return "unreadable";
@@ -110,7 +115,7 @@ export async function examineLog(
   }
   const { identity, hardState, last, configurations, segments } = stopped;
   await closeSegments(segments);
-  const holder = holderOf({
+  const holder = replicaStateOf({
     id,
     clusterId: identity.clusterId,
     role: "follower",

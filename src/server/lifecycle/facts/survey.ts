@@ -5,7 +5,7 @@ import { checkPeer } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError, expectedError, nullIfExpected } from "../../../base/errors.ts";
 import type { Addresses } from "../../../net/member-addresses.ts";
-import { waitsForOf } from "../../../leader-proxy/server-clients.ts";
+import { startupWaitReason } from "../../../leader-proxy/server-clients.ts";
 import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
@@ -20,24 +20,24 @@ import { rankedFilesOf } from "../../../engine/storage/recovery/survivor-ranking
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { isStranger } from "../../../net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
-import { type Holder, type Presence, type SurveyedPeer, bareHolder } from "../model/facts.ts";
+import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 
 /** A call that fails within this time counts as refused. A connection to an unresponsive port times out after a second. */
-const SILENCE_MS = 900;
+const MAX_REFUSAL_MS = 900;
 
-/** Names under which ReadFile returns a text record: the `Holder` of a member that waits, and the `ForceNotice` of one that is being forced. */
-export const WAITING_HOLDER = "waiting-holder";
+/** Names under which ReadFile returns a text record: the `ReplicaState` of a member that waits, and the `ForceNotice` of one that is being forced. */
+export const WAITING_REPLICA_STATE = "waiting-holder";
 export const FORCE_NOTICE = "force-intent";
 
 export interface ForceNotice {
   readonly id: MemberId;
   readonly last: SnapshotPosition;
-  state: NonNullable<Holder["forceState"]>;
+  state: NonNullable<ReplicaState["forceState"]>;
 }
 
-export interface Surveyor {
+export interface SurveyDependencies {
   readonly authenticator: Authenticator;
   readonly addresses: Addresses;
 }
@@ -73,7 +73,10 @@ export type SurveyAnswer = SurveyedPeer & {
 };
 
 /** Resolves to one answer for each address, in the order of the addresses. */
-export async function takeSurvey(surveyor: Surveyor, query: SurveyQuery): Promise<readonly SurveyAnswer[]> {
+export async function takeSurvey(
+  surveyor: SurveyDependencies,
+  query: SurveyQuery,
+): Promise<readonly SurveyAnswer[]> {
   const { contacts = [], members = [], clusterId, ownId, ownAddress = "", asks } = query;
   const { addresses } = surveyor;
   const known = [
@@ -125,7 +128,7 @@ async function ask(
   // Stale DNS may lead to an unrelated cluster, and copied files to their original. Such a peer lists no known address.
   const mustListKnown =
     query.ownAddress !== undefined || (found.kind === "holder" && found.clusterId !== query.clusterId);
-  const isUnrelated = found.kind === "holder" && mustListKnown && isStranger(found, known);
+  const isUnrelated = found.kind === "holder" && mustListKnown && hasNoMemberAt(found, known);
   const answer: SurveyAnswer = { ...(isUnrelated ? { kind: "stranger" } : found), address, status };
   if (state === null) return answer;
   const copyEnd = status === null ? await readRecord<SnapshotPosition>(remote.source, COPY_END) : null;
@@ -144,8 +147,8 @@ async function statusOrFailure(
     const askedMs = clock.nowMs();
     const status = await askStatus(dialer, address, timeoutMs);
     if (!(status instanceof RaftKvError)) return status;
-    if (waitsForOf(status) !== null) return "starting";
-    if (clock.nowMs() - askedMs < SILENCE_MS) return "refused";
+    if (startupWaitReason(status) !== null) return "starting";
+    if (clock.nowMs() - askedMs < MAX_REFUSAL_MS) return "refused";
     if (asks !== "patiently" || clock.nowMs() >= endMs) return "timedOut";
   }
 }
@@ -156,12 +159,12 @@ async function presenceInStatus(
   { clusterId, ownId, asks }: SurveyQuery,
   address: string,
   status: ServerStatus,
-): Promise<Presence> {
+): Promise<PeerState> {
   if (status.clusterId === "") {
     if ((status.waitingAt ?? address) !== address) return { kind: "stranger" };
     return { kind: status.role === "stopped" ? "stopped" : "empty" };
   }
-  const holder = holderOf(status);
+  const holder = replicaStateOf(status);
   if (status.clusterId !== clusterId || ownId === null) {
     const peer = await checkPeer(authenticator, address).catch(nullIfExpected);
     return { ...holder, formerClusters: peer?.formerClusters ?? [] };
@@ -177,23 +180,23 @@ async function presenceInFiles(
   files: FileSource,
   { clusterId, asks }: SurveyQuery,
   failure: Failure,
-): Promise<Presence> {
-  const unknown: Presence =
+): Promise<PeerState> {
+  const unknown: PeerState =
     failure === "starting" ? { kind: "starting", hasFiles: false } : { kind: "silent" };
   // Releases before 0.5 give no reason when they refuse the status.
   const mayWait = failure === "starting" || (failure === "refused" && asks === "patiently");
   if (!mayWait || asks === "status" || asks === "votes") return unknown;
   const [holder, notice, stateFile] = await Promise.all([
-    readRecord<Holder>(files, WAITING_HOLDER),
+    readRecord<ReplicaState>(files, WAITING_REPLICA_STATE),
     readRecord<ForceNotice>(files, FORCE_NOTICE),
     files(STATE_FILE, 0).catch(expectedError),
   ]);
   if (holder !== null) return holder;
   if (notice !== null)
-    return { ...bareHolder(clusterId, notice.last), id: notice.id, forceState: notice.state };
+    return { ...minimalReplicaState(clusterId, notice.last), id: notice.id, forceState: notice.state };
   if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
   const last = await readLogEnd(files).catch(nullIfExpected);
-  return last === null ? { kind: "starting", hasFiles: true } : bareHolder(clusterId, last);
+  return last === null ? { kind: "starting", hasFiles: true } : minimalReplicaState(clusterId, last);
 }
 
 /** Reads a JSON text record from a peer. Resolves to null if it has none of that name. */
@@ -201,20 +204,20 @@ export async function readRecord<T>(files: FileSource, name: string): Promise<T 
   return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfExpected)) ?? "null") as T | null;
 }
 
-type Reported = Pick<
+type ReportedStatus = Pick<
   ServerStatus,
   "id" | "clusterId" | "role" | "term" | "lastLogIndex" | "abstains" | "configurationIndex"
 > &
   Partial<Pick<ServerStatus, "lastLogTerm" | "leaderId" | "damagedValues" | "unstarted" | "vitals">> &
-  Pick<Holder, "commitIndex" | "archives"> & {
+  Pick<ReplicaState, "commitIndex" | "archives"> & {
     readonly members: Configuration;
   };
 
-export function holderOf(status: Reported): Holder {
+export function replicaStateOf(status: ReportedStatus): ReplicaState {
   const { id, clusterId, term, members, configurationIndex, abstains, unstarted = [] } = status;
   const ranked = rankedFilesOf(status);
   return {
-    ...bareHolder(clusterId, ranked.last),
+    ...minimalReplicaState(clusterId, ranked.last),
     ...ranked,
     id,
     leaderId: status.role === "leader" ? id : (status.leaderId ?? null),

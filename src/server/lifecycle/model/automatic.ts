@@ -19,88 +19,97 @@
  */
 import { ADVISED_BUMP, MIN_VOTERS } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import { LISTEN_MS, awaitCallers, serveUnlessSecond } from "./clusters.ts";
+import { LISTEN_MS, awaitCallers, serveUnlessSplitBrain } from "./clusters.ts";
 import {
-  type Holder,
+  type ReplicaState,
   type NoFiles,
   type OwnFiles,
-  holdersAmong,
+  replicasAmong,
   isLeading,
   isOnlyVoter,
   ownLog,
 } from "./facts.ts";
 import { type ForceOrder, isRefused, orderText, parseOrder } from "./order.ts";
-import { isFromElsewhere, isInUse, needsOperator } from "./own-presence.ts";
-import { type Scene, VOID } from "./scene.ts";
-import { type CountedMember, type Obstacle, type Step, waitStep } from "./step.ts";
-import { LEADERLESS_MS, adviceFor, canGoOn, hasOutlived, objectionToOrder } from "./verdict.ts";
+import { isFromOtherInstallation, isInUse, needsOperator } from "./own-presence.ts";
+import { type DecisionContext, VOID_ORDER_REASON } from "./scene.ts";
+import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
+import {
+  LEADERLESS_MS,
+  adviceFor,
+  hasOrCanElectLeader,
+  hasTermAfterOrder,
+  objectionToOrder,
+} from "./verdict.ts";
 
 /**
  * How long a member with files waits for the answers that a recovery order needs. Then it serves, because peers may
  * need it for a majority.
  */
-const ORDER_PATIENCE_MS = 10_000;
+const ORDER_TIMEOUT_MS = 10_000;
 /**
  * How long a sole voter waits for the cluster record, which alone can show that its files are an old copy. Then it
  * starts without the platform.
  */
-const RECORD_PATIENCE_MS = 20_000;
+const RECORD_TIMEOUT_MS = 20_000;
 
-export function decideAutomatic(scene: Scene): Step {
-  const { local } = scene;
-  if (local.kind === "empty") return withoutFiles(scene, local);
-  const standing = reasonToGiveUp(scene, local);
+export function decideAutomatic(context: DecisionContext): Step {
+  const { local } = context;
+  if (local.kind === "empty") return decideWithoutFiles(context, local);
+  const standing = reasonToGiveUp(context, local);
   if (standing !== null && standing !== local.standing) return { kind: "giveUp", standing };
-  if (local.standing === "pending") return withPendingFiles(scene, local);
-  if (local.standing !== "replaced" && isForeign(scene, local)) return waitStep("otherCluster");
-  if (isInUse(local)) return withFilesInUse(scene, local);
-  const next = intoCluster(scene);
+  if (local.standing === "pending") return decideWithPendingFiles(context, local);
+  if (local.standing !== "replaced" && isForeign(context, local)) return waitStep("otherCluster");
+  if (isInUse(local)) return decideWithFilesInUse(context, local);
+  const next = stepToEnterCluster(context);
   // Without a platform, only an operator removes a member, and it must not come back by itself.
-  if (local.standing === "removed" && scene.intent.platform === null && next?.kind !== "rejoin")
+  if (local.standing === "removed" && context.intent.platform === null && next?.kind !== "rejoin")
     return waitStep("removed");
-  if (next === null) return withoutLeader(scene);
+  if (next === null) return decideWithoutLeader(context);
   return next.kind === "wait" ? next : { kind: "putAway" };
 }
 
-function withoutFiles(scene: Scene, local: NoFiles): Step {
-  const { intent, survey, clusters, order, given, self } = scene;
-  if (clusters.length > 0 || survey.view?.record) return intoCluster(scene) ?? withoutLeader(scene);
-  const hasEvidence = local.earlier !== null || scene.recalled.cluster !== null || given !== "";
+function decideWithoutFiles(context: DecisionContext, local: NoFiles): Step {
+  const { intent, survey, clusters, order, given, self } = context;
+  if (clusters.length > 0 || survey.view?.record)
+    return stepToEnterCluster(context) ?? decideWithoutLeader(context);
+  const hasEvidence = local.earlier !== null || context.recalled.cluster !== null || given !== "";
   if (intent.platform === null) {
-    const mayHaveFiles = (member: CountedMember): boolean =>
-      member.kind === "stopped" || (member.kind === "starting" && !isWanted(scene, member));
-    return hasEvidence || scene.members.some(mayHaveFiles) ? withoutLeader(scene) : bootstrapStep(scene);
+    const mayHaveFiles = (member: SurveyedMember): boolean =>
+      member.kind === "stopped" || (member.kind === "starting" && !isWanted(context, member));
+    return hasEvidence || context.members.some(mayHaveFiles)
+      ? decideWithoutLeader(context)
+      : bootstrapStep(context);
   }
-  const obstacle = obstacleToFounding(scene);
+  const obstacle = obstacleToBootstrap(context);
   if (obstacle !== null) return waitStep(obstacle);
   if (self.ordinal !== 0) return waitStep("noCluster");
   if (order?.kind === "restore") return { kind: "found", order };
   if (!hasEvidence || parseOrder(given)?.kind === "empty") return { kind: "found", order: null };
-  return waitStep("earlierCluster", adviceFor(scene));
+  return waitStep("earlierCluster", adviceFor(context));
 }
 
-function obstacleToFounding(scene: Scene): Obstacle | null {
-  const { survey, members, self } = scene;
+function obstacleToBootstrap(context: DecisionContext): WaitReason | null {
+  const { survey, members, self } = context;
   if (survey.view === null) return "noPlatform";
-  if (!isWanted(scene, self)) return "notWanted";
+  if (!isWanted(context, self)) return "notWanted";
   return members.every((member) => member === self || member.kind === "empty") ? null : "notAllEmpty";
 }
 
-function bootstrapStep(scene: Scene): Step {
-  const { intent, survey, order } = scene;
+function bootstrapStep(context: DecisionContext): Step {
+  const { intent, survey, order } = context;
   const members = survey.wanted.map(({ address }, id) => ({ id, address, voter: true }));
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
   const bump = intent.origin.bump || (order?.kind === "restore" ? ADVISED_BUMP : 0);
   const origin = { ...intent.origin, bump };
-  return awaitCallers(scene, LISTEN_MS) ?? { kind: "bootstrap", id, members, origin, sharedFlags: "flags" };
+  return awaitCallers(context, LISTEN_MS) ?? { kind: "bootstrap", id, members, origin, sharedFlags: "flags" };
 }
 
 /** Returns the step with which a member without files gets into the cluster; null if that has no leader. */
-function intoCluster(scene: Scene): Step | null {
-  const { intent, clusters, self } = scene;
-  const { view } = scene.survey;
-  if (view !== null && !isWanted(scene, self)) return waitStep("notWanted");
+function stepToEnterCluster(context: DecisionContext): Step | null {
+  const { intent, clusters, self } = context;
+  const { view } = context.survey;
+  if (view !== null && !isWanted(context, self)) return waitStep("notWanted");
   const [cluster, second] = clusters.filter(
     ({ clusterId, leader }) => leader !== null && clusterId === (view?.record?.clusterId ?? clusterId),
   );
@@ -114,59 +123,62 @@ function intoCluster(scene: Scene): Step | null {
   return { kind: "apply", clusterId, leader };
 }
 
-function withPendingFiles(scene: Scene, local: OwnFiles): Step {
-  const { view } = scene.survey;
+function decideWithPendingFiles(context: DecisionContext, local: OwnFiles): Step {
+  const { view } = context.survey;
   if (view === null) return waitStep("noPlatform");
   if (view.record?.clusterId === local.clusterId) return { kind: "record" };
   const hasLostSwap = view.record !== null && view.record.clusterId !== local.replaces;
-  if (hasLostSwap || scene.clusters.some(({ leader }) => leader !== null)) return { kind: "putAway" };
+  if (hasLostSwap || context.clusters.some(({ leader }) => leader !== null)) return { kind: "putAway" };
   if (!local.replaces) {
     // Check again that all members are empty: an old volume may have returned since the files were created.
-    const obstacle = obstacleToFounding(scene);
+    const obstacle = obstacleToBootstrap(context);
     return obstacle === null ? { kind: "record" } : waitStep(obstacle);
   }
-  if (!isWanted(scene, scene.self)) return waitStep("notWanted");
-  if (local.forcedAt !== undefined) return withoutLeader(scene);
+  if (!isWanted(context, context.self)) return waitStep("notWanted");
+  if (local.forcedAt !== undefined) return decideWithoutLeader(context);
   // Release 0.5 does not store which recovery order created the files. They may be the only data, so use them unless
   // the order is void.
-  if (local.order === undefined) return { kind: scene.whyInvalid === VOID ? "putAway" : "record" };
-  const objection = scene.order && objectionToOrder(scene.order, scene);
-  const isStillOrdered = scene.order !== null && orderText(scene.order) === local.order;
+  if (local.order === undefined)
+    return { kind: context.whyInvalid === VOID_ORDER_REASON ? "putAway" : "record" };
+  const objection = context.order && objectionToOrder(context.order, context);
+  const isStillOrdered = context.order !== null && orderText(context.order) === local.order;
   return isStillOrdered && (objection === null || objection.kind === "silence")
-    ? withoutLeader(scene)
+    ? decideWithoutLeader(context)
     : { kind: "putAway" };
 }
 
-function withFilesInUse(scene: Scene, local: OwnFiles): Step {
-  const { intent, survey, order, self, members } = scene;
+function decideWithFilesInUse(context: DecisionContext, local: OwnFiles): Step {
+  const { intent, survey, order, self, members } = context;
   const isServing = local.phase === "serving";
-  const isLeaderless = scene.leaderlessMs >= LEADERLESS_MS;
-  const hasLeader = holdersAmong(members).some(({ leaderId }) => leaderId !== null);
-  const isCopy = isFromElsewhere(intent, local);
+  const isLeaderless = context.leaderlessMs >= LEADERLESS_MS;
+  const hasLeader = replicasAmong(members).some(({ leaderId }) => leaderId !== null);
+  const isCopy = isFromOtherInstallation(intent, local);
   const isNamedAsLost = order?.kind === "force" && order.lost.includes(self.name);
   const needsVerdict =
     order !== null || needsOperator(local) || (local.phase === "repairing" && isLeaderless);
   if (local.log === "unread" && (isCopy || isNamedAsLost || (needsVerdict && !hasLeader)))
     return { kind: "examine" };
-  if (isCopy) return stepOfOrder(scene) ?? waitStep("copy", adviceFor(scene));
+  if (isCopy) return stepOfOrder(context) ?? waitStep("copy", adviceFor(context));
   // A serving member ignores being named as lost while it has a leader, because that leader invalidates the order
   // within seconds.
-  if (isNamedAsLost && (!isServing || isLeaderless)) return asLostMember(scene, order);
+  if (isNamedAsLost && (!isServing || isLeaderless)) return decideAsLostMember(context, order);
   if (intent.platform !== null && survey.view === null) {
     const mayBeOldCopy = local.phase === "opened" && self.kind === "holder" && isOnlyVoter(self);
-    if (mayBeOldCopy && scene.waitedMs < RECORD_PATIENCE_MS) return waitStep("noPlatform");
-    return serveUnlessSecond(scene, local);
+    if (mayBeOldCopy && context.waitedMs < RECORD_TIMEOUT_MS) return waitStep("noPlatform");
+    return serveUnlessSplitBrain(context, local);
   }
-  if (isServing && self.kind === "holder" && self.leaderId !== null) return withLeader(scene, local, self);
+  if (isServing && self.kind === "holder" && self.leaderId !== null)
+    return decideWithLeader(context, local, self);
   // Do not force diverged files while a cluster has a leader: that would revive the second cluster that was stopped.
-  const hasGivenWay = local.condition === "forked" && scene.clusters.some(({ leader }) => leader !== null);
-  if (hasLeader || hasGivenWay || local.log === "unread" || (isServing && !isLeaderless))
-    return serveUnlessSecond(scene, local);
-  return stepOfOrder(scene) ?? withIneffectiveOrder(scene, local);
+  const hasLostToRival =
+    local.condition === "forked" && context.clusters.some(({ leader }) => leader !== null);
+  if (hasLeader || hasLostToRival || local.log === "unread" || (isServing && !isLeaderless))
+    return serveUnlessSplitBrain(context, local);
+  return stepOfOrder(context) ?? decideWithIneffectiveOrder(context, local);
 }
 
-function withLeader(scene: Scene, local: OwnFiles, self: Holder): Step {
-  const { order, given, survey, clusterId, whyInvalid } = scene;
+function decideWithLeader(context: DecisionContext, local: OwnFiles, self: ReplicaState): Step {
+  const { order, given, survey, clusterId, whyInvalid } = context;
   if (order !== null && (survey.view === null || isLeading(self)))
     return { kind: "refuseOrder", text: given, needsRead: true };
   const advice = {
@@ -177,24 +189,24 @@ function withLeader(scene: Scene, local: OwnFiles, self: Holder): Step {
     mayServeElsewhere: false,
     remedy: null,
   };
-  return serveUnlessSecond(scene, local, advice);
+  return serveUnlessSplitBrain(context, local, advice);
 }
 
 /** Returns the step for files in use whose cluster has no leader, if this member has no order to carry out now. */
-function withIneffectiveOrder(scene: Scene, local: OwnFiles): Step {
-  const { intent, order, given, self, members } = scene;
-  const objection = order && objectionToOrder(order, scene);
+function decideWithIneffectiveOrder(context: DecisionContext, local: OwnFiles): Step {
+  const { intent, order, given, self, members } = context;
+  const objection = order && objectionToOrder(order, context);
   const isSurvivor = order?.kind === "force" && order.survivor === self.name;
   // The survivor must invalidate the recovery order, or the members that it names as lost would never run again.
   if (isSurvivor && order.lost.length > 0 && objection?.kind === "goesOn")
     return { kind: "refuseOrder", text: given, needsRead: false };
-  const advice = adviceFor(scene);
+  const advice = adviceFor(context);
   const cannotRun = needsOperator(local) || (local.log === "unreadable" && order !== null);
-  if (cannotRun && !canGoOn(members)) return waitStep("cannotRun", advice);
+  if (cannotRun && !hasOrCanElectLeader(members)) return waitStep("cannotRun", advice);
   const wouldAct = order?.kind === "force" ? isSurvivor : intent.platform === null;
-  const isPatient = local.phase === "closed" && scene.waitedMs < ORDER_PATIENCE_MS;
-  if (wouldAct && isPatient && objection?.kind === "silence") return waitStep("noLeader", advice);
-  return serveUnlessSecond(scene, local, advice);
+  const mayStillWait = local.phase === "closed" && context.waitedMs < ORDER_TIMEOUT_MS;
+  if (wouldAct && mayStillWait && objection?.kind === "silence") return waitStep("noLeader", advice);
+  return serveUnlessSplitBrain(context, local, advice);
 }
 
 /**
@@ -202,22 +214,27 @@ function withIneffectiveOrder(scene: Scene, local: OwnFiles): Step {
  * unreachable now, so writes that this member acknowledges could be dropped later. It may run again only on the word of
  * the survivor, or of the cluster record, without which no forced cluster runs.
  */
-function asLostMember(scene: Scene, order: ForceOrder): Step {
-  const { intent, survey, members, given } = scene;
+function decideAsLostMember(context: DecisionContext, order: ForceOrder): Step {
+  const { intent, survey, members, given } = context;
   if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
-  const isReleased = survey.view?.record ? canGoOn(members, order.survivor) : hasSurvivorGoneOn(scene, order);
+  const isReleased = survey.view?.record
+    ? hasOrCanElectLeader(members, order.survivor)
+    : hasSurvivorDroppedOrder(context, order);
   if (isReleased) return { kind: "refuseOrder", text: given, needsRead: false };
-  const advice = adviceFor(scene);
+  const advice = adviceFor(context);
   return waitStep(
     "namedAsLost",
-    canGoOn(members) ? { ...advice, objection: "", remedy: { kind: "removeOrder" } } : advice,
+    hasOrCanElectLeader(members) ? { ...advice, objection: "", remedy: { kind: "removeOrder" } } : advice,
   );
 }
 
-function hasSurvivorGoneOn({ members, clusters, clusterId, given }: Scene, order: ForceOrder): boolean {
+function hasSurvivorDroppedOrder(
+  { members, clusters, clusterId, given }: DecisionContext,
+  order: ForceOrder,
+): boolean {
   // If another member named as lost has invalidated the order, the survivor has already released it.
   if (
-    holdersAmong(members).some(
+    replicasAmong(members).some(
       ({ name, refusedOrder }) => refusedOrder === given && order.lost.includes(name),
     )
   )
@@ -225,18 +242,18 @@ function hasSurvivorGoneOn({ members, clusters, clusterId, given }: Scene, order
   const survivor = members.find(({ name }) => name === order.survivor);
   // It is not enough that the survivor has a leader now: it could still carry out the order after losing that leader.
   if (survivor?.kind === "holder" && survivor.forceState === null)
-    return hasOutlived(survivor, order) || isRefused(order, survivor.refusedOrder);
+    return hasTermAfterOrder(survivor, order) || isRefused(order, survivor.refusedOrder);
   const led = clusters.find((cluster) => cluster.clusterId === clusterId && cluster.leader !== null);
   // The order is also void if an operator has since removed the survivor from the cluster.
   return led?.members.every(({ address }) => address !== survivor?.address) === true;
 }
 
 /** Returns the step of a member without files in use, whose cluster has no leader. */
-function withoutLeader(scene: Scene): Step {
-  const { intent, survey, order, leaderlessMs } = scene;
+function decideWithoutLeader(context: DecisionContext): Step {
+  const { intent, survey, order, leaderlessMs } = context;
   if (intent.platform !== null && survey.view === null) return waitStep("noPlatform");
   if (order === null && leaderlessMs < LEADERLESS_MS) return waitStep("noLeader");
-  return stepOfOrder(scene) ?? waitStep("noLeader", adviceFor(scene));
+  return stepOfOrder(context) ?? waitStep("noLeader", adviceFor(context));
 }
 
 /**
@@ -248,39 +265,42 @@ function withoutLeader(scene: Scene): Step {
  *
  * On a platform, the new files are pending. They are entered in the cluster record if the order is still valid then.
  */
-function stepOfOrder(scene: Scene): Step | null {
-  const { intent, local, survey, order, self } = scene;
-  if (order === null || survey.failure !== "" || objectionToOrder(order, scene) !== null) return null;
+function stepOfOrder(context: DecisionContext): Step | null {
+  const { intent, local, survey, order, self } = context;
+  if (order === null || survey.failure !== "" || objectionToOrder(order, context) !== null) return null;
   const isPending = local.kind === "files" && local.standing === "pending";
   if (order.kind === "force") {
     if (order.survivor !== self.name || local.kind === "empty") return null;
-    return isPending ? { kind: "record" } : { kind: "force", isCopy: isFromElsewhere(intent, local) };
+    return isPending ? { kind: "record" } : { kind: "force", isCopy: isFromOtherInstallation(intent, local) };
   }
   if (intent.platform !== null) {
     if (self.ordinal !== 0) return null;
     return isPending ? { kind: "record" } : { kind: "found", order };
   }
   if (local.kind === "files") return { kind: "putAway" };
-  return scene.clusters.length === 0 ? bootstrapStep(scene) : null;
+  return context.clusters.length === 0 ? bootstrapStep(context) : null;
 }
 
-function reasonToGiveUp(scene: Scene, local: OwnFiles): "replaced" | "removed" | "outdated" | null {
-  if (scene.replaced.includes(local.clusterId)) return "replaced";
+function reasonToGiveUp(
+  context: DecisionContext,
+  local: OwnFiles,
+): "replaced" | "removed" | "outdated" | null {
+  if (context.replaced.includes(local.clusterId)) return "replaced";
   if (!isInUse(local)) return null;
-  if (isOutdated(scene, local)) return "outdated";
-  return scene.survey.isRemoved ? "removed" : null;
+  if (isOutdated(context, local)) return "outdated";
+  return context.survey.isRemoved ? "removed" : null;
 }
 
 /**
  * Returns whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters at a peer
  * prove nothing: a leader sends that entry before its own disk has it.
  */
-function isOutdated({ survey }: Scene, local: OwnFiles): boolean {
+function isOutdated({ survey }: DecisionContext, local: OwnFiles): boolean {
   const log = ownLog(local);
   if (log === null || !isOnlyVoter(log)) return false;
   const { clusterId, grownAt = 0 } = survey.view?.record ?? {};
   if (clusterId === local.clusterId && grownAt > log.configurationIndex) return true;
-  return holdersAmong(survey.peers).some(
+  return replicasAmong(survey.peers).some(
     (peer) =>
       peer.clusterId === local.clusterId &&
       peer.configurationIndex > log.configurationIndex &&
@@ -290,7 +310,7 @@ function isOutdated({ survey }: Scene, local: OwnFiles): boolean {
 
 /** Returns whether the wrong volume is mounted. Once the member serves, only the platform's cluster record can show that. */
 function isForeign(
-  { intent, survey, clusters }: Scene,
+  { intent, survey, clusters }: DecisionContext,
   { clusterId, formerClusters, phase }: OwnFiles,
 ): boolean {
   if (clusterId === "") return false;
@@ -306,6 +326,6 @@ function isForeign(
   );
 }
 
-function isWanted({ survey }: Scene, member: CountedMember): boolean {
+function isWanted({ survey }: DecisionContext, member: SurveyedMember): boolean {
   return survey.wanted.some(({ address }) => address === member.address);
 }

@@ -4,14 +4,14 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import {
   type Facts,
-  type Holder,
+  type ReplicaState,
   type OwnFiles,
   type SurveyedPeer,
-  holdersAmong,
+  replicasAmong,
   isLeading,
   ownLog,
 } from "./facts.ts";
-import { heedsClaims } from "./intent.ts";
+import { acceptsClaims } from "./intent.ts";
 import { type Advice, type Step, type WaitStep, waitStep } from "./step.ts";
 
 /** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
@@ -29,7 +29,7 @@ export interface SeenCluster {
 
 /** Groups the peers by cluster. Clusters with a leader come first. */
 export function clustersAmong(peers: readonly SurveyedPeer[]): readonly SeenCluster[] {
-  const groups = Map.groupBy(holdersAmong(peers), ({ clusterId }) => clusterId);
+  const groups = Map.groupBy(replicasAmong(peers), ({ clusterId }) => clusterId);
   const clusters = Array.from(groups, ([clusterId, holders]): SeenCluster => {
     const [leading] = holders.filter(isLeading).toSorted((a, b) => b.term - a.term);
     const { members = [], unstarted = [] } =
@@ -58,7 +58,7 @@ export function awaitCallers({ recalled, waitedMs }: Facts, listenMs: number): W
  * Returns "serve" for files in use, unless they form a second cluster. A cluster of one stops if another cluster claims
  * its address, or if one forced from the same origin is ahead.
  */
-export function serveUnlessSecond(
+export function serveUnlessSplitBrain(
   { intent, survey, recalled }: Facts,
   local: OwnFiles,
   advice: Advice | null = null,
@@ -69,21 +69,21 @@ export function serveUnlessSecond(
   const peers = survey?.view ? [] : (survey?.peers ?? []);
   const rivals = rivalsOf(local, peers);
   if (log?.members.length === 1) {
-    if (local.yieldsToClaims && heedsClaims(intent) && recalled.claimedAs !== null)
+    if (local.yieldsToClaims && acceptsClaims(intent) && recalled.claimedAs !== null)
       return { kind: "fence", why: "claimed", address: recalled.claimedAs };
     const ahead = rivals.find((rival) => isAhead(rival, log));
     if (ahead !== undefined) return { kind: "fence", why: "rival", address: ahead.address };
   }
-  return { kind: "serve", advice, rival: rivals[0] ?? unawareFormer(local, peers) ?? null };
+  return { kind: "serve", advice, rival: rivals[0] ?? findUnawareFormerMember(local, peers) ?? null };
 }
 
 /** Returns a running member of a former cluster that does not list this member, and so does not learn from it that it is replaced. */
-function unawareFormer(local: OwnFiles, peers: readonly SurveyedPeer[]): Holder | undefined {
+function findUnawareFormerMember(local: OwnFiles, peers: readonly SurveyedPeer[]): ReplicaState | undefined {
   const log = ownLog(local);
   const own = log?.members.find(({ id }) => id === log.id);
   return (
     own &&
-    holdersAmong(peers).find(
+    replicasAmong(peers).find(
       ({ clusterId, leaderId, members }) =>
         leaderId !== null &&
         local.formerClusters.includes(clusterId) &&
@@ -96,9 +96,9 @@ function unawareFormer(local: OwnFiles, peers: readonly SurveyedPeer[]): Holder 
 function rivalsOf(
   { clusterId, formerClusters }: OwnFiles,
   peers: readonly SurveyedPeer[],
-): readonly (SurveyedPeer & Holder)[] {
+): readonly (SurveyedPeer & ReplicaState)[] {
   const own = new Set([...formerClusters, clusterId]);
-  return holdersAmong(peers).filter(
+  return replicasAmong(peers).filter(
     (peer) =>
       !own.has(peer.clusterId) && peer.leaderId !== null && peer.formerClusters.some((id) => own.has(id)),
   );
@@ -108,7 +108,7 @@ function rivalsOf(
  * Returns whether a rival cluster wins: by having several members, a longer log, or a lower member id. Terms of two
  * clusters are not comparable.
  */
-function isAhead(rival: Holder, own: Holder): boolean {
+function isAhead(rival: ReplicaState, own: ReplicaState): boolean {
   if (rival.members.length > 1) return true;
   if (rival.last.index !== own.last.index) return rival.last.index > own.last.index;
   return (rival.id ?? Infinity) < (own.id ?? Infinity);

@@ -2,7 +2,13 @@
 import { type Configuration, memberOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { clustersAmong } from "./clusters.ts";
-import { type NoFiles, type OwnFiles, type Recalled, type Survey, holdersAmong } from "./facts.ts";
+import {
+  type NoFiles,
+  type OwnFiles,
+  type RememberedFacts,
+  type PeerSurvey,
+  replicasAmong,
+} from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
 import { parseOrder } from "./order.ts";
 import { isInUse } from "./own-presence.ts";
@@ -14,11 +20,11 @@ const USUAL_SIZE = 5;
 const USUAL_GROWTH = 2;
 
 /** Returns the addresses with which a survey begins, besides those of the members that the own log lists. */
-export function contactsOf(
+export function surveyContacts(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  { view, wanted }: Pick<Survey, "view" | "wanted">,
-  recalled: Recalled,
+  { view, wanted }: Pick<PeerSurvey, "view" | "wanted">,
+  recalled: RememberedFacts,
 ): readonly string[] {
   const guessed = view === null ? guessedPeers(intent, local, wanted) : [];
   const order = parseOrder(view?.order || intent.order);
@@ -43,11 +49,11 @@ export function contactsOf(
 function guessedPeers(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  founders: readonly PeerName[],
+  initialMembers: readonly PeerName[],
 ): readonly PeerName[] {
-  const first = peersBetween(intent.peers, 0, Math.max(USUAL_SIZE, founders.length + USUAL_GROWTH));
-  const isFounder = founders.some(({ address }) => address === intent.self.address);
-  if (isFounder || (local.kind === "files" && isInUse(local))) return first;
+  const first = peersBetween(intent.peers, 0, Math.max(USUAL_SIZE, initialMembers.length + USUAL_GROWTH));
+  const isInitialMember = initialMembers.some(({ address }) => address === intent.self.address);
+  if (isInitialMember || (local.kind === "files" && isInUse(local))) return first;
   const ordinal = intent.peers.ordinalOf(intent.self.address) ?? 0;
   return [
     ...first,
@@ -57,9 +63,9 @@ function guessedPeers(
 }
 
 /** Updates what the member remembers from a survey. A cluster that has answered once is remembered while it is unreachable. */
-export function recall(recalled: Recalled, { peers, view }: Survey): Recalled {
+export function rememberSurvey(recalled: RememberedFacts, { peers, view }: PeerSurvey): RememberedFacts {
   const [seen] = clustersAmong(peers);
-  const running = holdersAmong(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
+  const running = replicasAmong(peers).filter(({ clusterId }) => clusterId === seen?.clusterId);
   const earlier = recalled.cluster?.clusterId === seen?.clusterId ? (recalled.cluster?.addresses ?? []) : [];
   const addresses = new Set([...(seen?.leader ? [] : earlier), ...running.map(({ address }) => address)]);
   const cluster =
@@ -68,14 +74,14 @@ export function recall(recalled: Recalled, { peers, view }: Survey): Recalled {
 }
 
 /** Returns what a member knows after a cluster has claimed it as its member `id`. */
-export function recallClaim(
-  recalled: Recalled,
+export function rememberClaim(
+  recalled: RememberedFacts,
   {
     clusterId,
     id,
     members,
   }: { readonly clusterId: string; readonly id: MemberId; readonly members: Configuration },
-): Recalled {
+): RememberedFacts {
   const addresses = members.filter((member) => member.id !== id).map(({ address }) => address);
   return {
     ...recalled,

@@ -21,18 +21,18 @@ import { decideAutomatic } from "./automatic.ts";
 import type { Facts, NoFiles, OwnFiles } from "./facts.ts";
 import { decideManual } from "./manual.ts";
 import { isInUse } from "./own-presence.ts";
-import { sceneOf } from "./scene.ts";
+import { decisionContextOf } from "./scene.ts";
 import type { Step } from "./step.ts";
 
 export function decide(facts: Facts): Step {
   const { intent, local, survey } = facts;
   if (local.kind === "etcd") return { kind: "convert" };
-  if (intent.kind === "manual") return checked(decideManual(intent, local, facts), local);
+  if (intent.kind === "manual") return assertValidStep(decideManual(intent, local, facts), local);
   if (survey === null) return { kind: "survey" };
-  return checked(decideAutomatic(sceneOf(intent, local, survey, facts)), local);
+  return assertValidStep(decideAutomatic(decisionContextOf(intent, local, survey, facts)), local);
 }
 
-function checked(step: Step, local: NoFiles | OwnFiles): Step {
+function assertValidStep(step: Step, local: NoFiles | OwnFiles): Step {
   switch (step.kind) {
     case "bootstrap":
     case "join":

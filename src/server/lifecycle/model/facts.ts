@@ -1,6 +1,6 @@
 /** Everything from which `decide` chooses a step. facts/ gathers it. */
 import { assert } from "../../../base/assert.ts";
-import type { ArchiveReach } from "../../../health/archive-choice.ts";
+import type { ArchiveProgressReport } from "../../../health/archive-choice.ts";
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogEnd, RankedFiles } from "../../../engine/storage/recovery/survivor-ranking.ts";
@@ -9,10 +9,10 @@ import type { PeerName, PlatformView } from "./platform.ts";
 
 export interface Facts {
   readonly intent: Intent;
-  readonly local: Local;
+  readonly local: LocalState;
   /** The peers' answers; null if they have not been asked yet. */
-  readonly survey: Survey | null;
-  readonly recalled: Recalled;
+  readonly survey: PeerSurvey | null;
+  readonly recalled: RememberedFacts;
   /** How long the process has been waiting with open ports, or for its platform. */
   readonly waitedMs: number;
   /** How long the process has seen no leader of its cluster. */
@@ -20,7 +20,7 @@ export interface Facts {
 }
 
 /** The content of the data directory: etcd's files, nothing, or a member's files. */
-export type Local = { readonly kind: "etcd" } | NoFiles | OwnFiles;
+export type LocalState = { readonly kind: "etcd" } | NoFiles | OwnFiles;
 
 export interface NoFiles {
   readonly kind: "empty";
@@ -30,10 +30,10 @@ export interface NoFiles {
   readonly refusedOrder: string;
 }
 
-export interface OwnFiles extends Mark {
+export interface OwnFiles extends MembershipMark {
   readonly kind: "files";
   readonly refusedOrder: string;
-  readonly condition: Condition;
+  readonly condition: FilesCondition;
   /** The outcome of --force-new-cluster at the previous start; "none" if the flag was absent. */
   readonly lastForce: "none" | "done" | "refused";
   /** The member addresses in the state file and the peer hint. They may be outdated. */
@@ -45,12 +45,12 @@ export interface OwnFiles extends Mark {
    */
   readonly yieldsToClaims: boolean;
   /** A summary of the log, read on demand because that is slow. "unreadable" means that not even a forced start can use it. */
-  readonly log: Holder | "unread" | "unreadable";
+  readonly log: ReplicaState | "unread" | "unreadable";
   /** "repairing": the member waits for others to supply data. "opened": it has read its files, and has not sent a message yet. */
   readonly phase: "closed" | "repairing" | "opened" | "serving";
 }
 
-export type Condition =
+export type FilesCondition =
   | "intact"
   /** Files are damaged, but other members may be able to supply the data. */
   | "damaged"
@@ -64,7 +64,7 @@ export type Condition =
   | "claimed";
 
 /** The membership status of a member's files. With a manual intent, it is always "member". */
-export type Standing =
+export type MembershipStatus =
   /** The files belong to a new cluster, and must not run until the platform's cluster record names it. */
   | "pending"
   /** The member has not served clients yet. */
@@ -78,11 +78,11 @@ export type Standing =
   | "replaced";
 
 /** The content of raftkv-standing.json. Release 0.5 writes only the first four fields. */
-export interface Mark {
+export interface MembershipMark {
   /** The files' cluster id; "" if they are too damaged to tell. */
   readonly clusterId: string;
   readonly id: MemberId;
-  readonly standing: Standing;
+  readonly standing: MembershipStatus;
   /** For pending files, the cluster that they are to replace in the cluster record, if any. */
   readonly replaces?: string | null;
   /** For pending files, the recovery order that created them. */
@@ -93,7 +93,7 @@ export interface Mark {
   readonly contacts?: readonly string[];
 }
 
-export interface Survey {
+export interface PeerSurvey {
   readonly peers: readonly SurveyedPeer[];
   /** The platform's state; null if there is no platform or it does not respond. */
   readonly view: PlatformView | null;
@@ -105,11 +105,11 @@ export interface Survey {
   readonly isRemoved: boolean;
 }
 
-export type SurveyedPeer = Presence & { readonly address: string };
+export type SurveyedPeer = PeerState & { readonly address: string };
 
 /** What a survey finds at an address. Only "holder", "empty" and "stopped" describe the files there. */
-export type Presence =
-  | Holder
+export type PeerState =
+  | ReplicaState
   | { readonly kind: "empty" }
   /** The peer has files that will never run again. */
   | { readonly kind: "stopped" }
@@ -120,7 +120,7 @@ export type Presence =
   | { readonly kind: "silent" };
 
 /** The state of a member that has a cluster's files. A waiting member sends it to peers as JSON, so fields may only be added. */
-export interface Holder extends RankedFiles {
+export interface ReplicaState extends RankedFiles {
   readonly kind: "holder";
   readonly clusterId: string;
   /** The member's id; null if its files are too damaged to tell. */
@@ -142,11 +142,11 @@ export interface Holder extends RankedFiles {
   readonly forceState: "asking" | "decided" | "refused" | null;
   /** The commit index and archives are used only for advice to the operator. Absent unless the member serves. */
   readonly commitIndex?: number | undefined;
-  readonly archives?: readonly ArchiveReach[] | undefined;
+  readonly archives?: readonly ArchiveProgressReport[] | undefined;
 }
 
 /** What the process remembers from earlier surveys and calls. It is not stored. */
-export interface Recalled {
+export interface RememberedFacts {
   /** The last cluster that has answered, or has claimed this member. */
   readonly cluster: KnownCluster | null;
   /** The address under which another cluster has claimed this member; null if none has. */
@@ -163,12 +163,17 @@ export interface KnownCluster {
   readonly addresses: readonly string[];
 }
 
-export const NOTHING_RECALLED: Recalled = { cluster: null, claimedAs: null, calledBy: null, view: null };
+export const NO_REMEMBERED_FACTS: RememberedFacts = {
+  cluster: null,
+  claimedAs: null,
+  calledBy: null,
+  view: null,
+};
 
-export const NOBODY_ASKED: Survey = { peers: [], view: null, wanted: [], failure: "", isRemoved: false };
+export const EMPTY_SURVEY: PeerSurvey = { peers: [], view: null, wanted: [], failure: "", isRemoved: false };
 
 /** Returns a member that cannot vote, and of which only the end of its log is known. */
-export function bareHolder(clusterId: string, last: LogEnd): Holder {
+export function minimalReplicaState(clusterId: string, last: LogEnd): ReplicaState {
   return {
     kind: "holder",
     clusterId,
@@ -189,20 +194,20 @@ export function bareHolder(clusterId: string, last: LogEnd): Holder {
   };
 }
 
-export function holdersAmong<T extends Presence>(peers: readonly T[]): readonly (T & Holder)[] {
-  return peers.filter((peer): peer is T & Holder => peer.kind === "holder");
+export function replicasAmong<T extends PeerState>(peers: readonly T[]): readonly (T & ReplicaState)[] {
+  return peers.filter((peer): peer is T & ReplicaState => peer.kind === "holder");
 }
 
 /** Returns the summary of this member's log; null unless the log has been read. */
-export function ownLog(local: Local): Holder | null {
+export function ownLog(local: LocalState): ReplicaState | null {
   return local.kind === "files" && typeof local.log !== "string" ? local.log : null;
 }
 
-export function isLeading({ id, leaderId }: Holder): boolean {
+export function isLeading({ id, leaderId }: ReplicaState): boolean {
   return id !== null && leaderId === id;
 }
 
-export function isOnlyVoter({ id, mayVote, members }: Holder): boolean {
+export function isOnlyVoter({ id, mayVote, members }: ReplicaState): boolean {
   const voters = votersOf(members);
   return mayVote && voters.length === 1 && voters[0] === id;
 }

@@ -16,7 +16,7 @@ import {
   isLessComplete,
   rankSurvivors,
 } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type Holder, type SurveyedPeer, holdersAmong, isLeading } from "./facts.ts";
+import { type ReplicaState, type SurveyedPeer, replicasAmong, isLeading } from "./facts.ts";
 
 export interface ForcedMember {
   readonly clusterId: string;
@@ -28,13 +28,13 @@ export interface ForcedMember {
 export type ForceVerdict =
   { readonly kind: "allow" | "askAgain" } | { readonly kind: "refuse"; readonly why: string };
 
-type Answer = SurveyedPeer & Holder;
+type Answer = SurveyedPeer & ReplicaState;
 
 const ADD_THERE = "Remove the flag, and add this member there with an empty directory";
 
 export function judgeForce(own: ForcedMember, peers: readonly SurveyedPeer[]): ForceVerdict {
   // Ignore this member's own announcement, which stale DNS may lead back to.
-  const others = holdersAmong(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
+  const others = replicasAmong(peers).filter(({ id, forceState }) => forceState === null || id !== own.id);
   const members = others.filter(({ clusterId }) => clusterId === own.clusterId);
   const forced = others.find(
     ({ forceState, formerClusters }) => forceState === "decided" || formerClusters.includes(own.clusterId),

@@ -28,7 +28,7 @@ export interface ManualIntent {
  */
 export interface AutomaticIntent extends AutoJoin {
   readonly kind: "automatic";
-  readonly origin: Origin;
+  readonly origin: ClusterOrigin;
 }
 
 export interface ForcedStart {
@@ -72,7 +72,7 @@ export interface RejoinStep {
 }
 
 /** What the first members must agree on besides their addresses. */
-export interface Origin {
+export interface ClusterOrigin {
   /** A token that distinguishes clusters with the same addresses; null if there is none. */
   readonly token: string | null;
   /** The backup whose data the cluster begins with; null: it is empty. */
@@ -88,14 +88,14 @@ export interface NewCluster {
   /** The initial members, sorted by id. */
   readonly members: Configuration;
   /** The cluster's token and backup. Default: neither. */
-  readonly origin?: Origin;
+  readonly origin?: ClusterOrigin;
   /** The new cluster's id. Default: a random one. */
   readonly clusterId?: string;
   /** For errors: the flags that must be the same at all members. */
   readonly sharedFlags: string;
 }
 
-export const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+export const EMPTY_ORIGIN: ClusterOrigin = { token: null, backupPath: null, bump: 0 };
 
 /** Allows nothing but a start from existing files. */
 export const RESUME_ONLY: ManualIntent = {
@@ -108,12 +108,12 @@ export const RESUME_ONLY: ManualIntent = {
 };
 
 /** Returns whether a cluster that lists this member's address takes precedence over its flags. */
-export function heedsClaims(intent: Intent): boolean {
+export function acceptsClaims(intent: Intent): boolean {
   return intent.kind === "automatic" || intent.rejoinsIfListed;
 }
 
 /** Returns the intent, and asserts that it is automatic. */
-export function automaticOf(intent: Intent): AutomaticIntent {
+export function asAutomaticIntent(intent: Intent): AutomaticIntent {
   assert(intent.kind === "automatic", "the intent is automatic");
   return intent;
 }

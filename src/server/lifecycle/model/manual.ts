@@ -15,8 +15,14 @@
  *   none                                                                           refuse
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import { LISTEN_MS, type SeenCluster, awaitCallers, clustersAmong, serveUnlessSecond } from "./clusters.ts";
-import { type Facts, type NoFiles, type OwnFiles, type Survey, holdersAmong } from "./facts.ts";
+import {
+  LISTEN_MS,
+  type SeenCluster,
+  awaitCallers,
+  clustersAmong,
+  serveUnlessSplitBrain,
+} from "./clusters.ts";
+import { type Facts, type NoFiles, type OwnFiles, type PeerSurvey, replicasAmong } from "./facts.ts";
 import type { JoinStep, ManualIntent, RejoinStep } from "./intent.ts";
 import { type Step, waitStep } from "./step.ts";
 
@@ -29,20 +35,20 @@ interface Listing {
 }
 
 export function decideManual(intent: ManualIntent, local: NoFiles | OwnFiles, facts: Facts): Step {
-  if (local.kind === "empty") return withoutFiles(intent, facts);
+  if (local.kind === "empty") return decideWithoutFiles(intent, facts);
   if (intent.force !== null && local.lastForce === "refused") return { kind: "refuse", why: "forceRefused" };
   if (intent.force !== null && local.lastForce === "none") return { kind: "force", isCopy: false };
-  const successor = holdersAmong(facts.survey?.peers ?? []).find(({ formerClusters }) =>
+  const successor = replicasAmong(facts.survey?.peers ?? []).find(({ formerClusters }) =>
     formerClusters.includes(local.clusterId),
   );
   if (successor !== undefined) return { kind: "fence", why: "replaced", address: successor.address };
-  return serveUnlessSecond(facts, local);
+  return serveUnlessSplitBrain(facts, local);
 }
 
-function withoutFiles(intent: ManualIntent, facts: Facts): Step {
+function decideWithoutFiles(intent: ManualIntent, facts: Facts): Step {
   const { creation, rejoinsIfListed } = intent;
   if (creation === null) return { kind: "refuse", why: "noFiles" };
-  const overruling = rejoinsIfListed ? intoListingCluster(intent, facts) : null;
+  const overruling = rejoinsIfListed ? stepToEnterListingCluster(intent, facts) : null;
   if (overruling !== null) return overruling;
   switch (creation.kind) {
     case "bootstrap": {
@@ -66,7 +72,7 @@ function withoutFiles(intent: ManualIntent, facts: Facts): Step {
  * Returns the step into a cluster that lists this member; null if none is known. Each step checks its conditions again,
  * so a wrong choice fails safely.
  */
-function intoListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
+function stepToEnterListingCluster(intent: ManualIntent, { survey, recalled }: Facts): Step | null {
   if (survey === null) return { kind: "survey" };
   const { claimedAs } = recalled;
   const listing = listingOf(survey, claimedAs === null ? intent.addresses : [claimedAs]);
@@ -77,7 +83,7 @@ function intoListingCluster(intent: ManualIntent, { survey, recalled }: Facts): 
   }
   const { cluster, id } = listing;
   // The member may still run elsewhere: binding its port rules that out only on the machine that has its address.
-  if (holdersAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
+  if (replicasAmong(survey.peers).some((peer) => peer.id === id && peer.clusterId === cluster.clusterId))
     return { kind: "refuse", why: "duplicate", listedId: id };
   if (intent.id !== null && intent.id !== id) return { kind: "refuse", why: "otherId", listedId: id };
   return cluster.unstarted.includes(id) ? joinAs(listing, survey) : rejoinAs(listing);
@@ -95,7 +101,7 @@ function findOwnId({ addresses }: ManualIntent, kind: "added" | "lost", { survey
   return { kind: "refuse", why: "hasRunBefore", listedId: listing.id };
 }
 
-function listingOf({ peers }: Survey, addresses: readonly string[]): Listing | null {
+function listingOf({ peers }: PeerSurvey, addresses: readonly string[]): Listing | null {
   for (const cluster of clustersAmong(peers)) {
     const member = cluster.members.find(({ address }) => addresses.includes(address));
     if (member !== undefined) return { cluster, id: member.id };
@@ -103,8 +109,8 @@ function listingOf({ peers }: Survey, addresses: readonly string[]): Listing | n
   return null;
 }
 
-function joinAs({ cluster: { clusterId }, id }: Listing, { peers }: Survey): JoinStep {
-  return { kind: "join", id, clusterId, contacts: holdersAmong(peers).map(({ address }) => address) };
+function joinAs({ cluster: { clusterId }, id }: Listing, { peers }: PeerSurvey): JoinStep {
+  return { kind: "join", id, clusterId, contacts: replicasAmong(peers).map(({ address }) => address) };
 }
 
 function rejoinAs({ cluster: { clusterId, members }, id }: Listing): RejoinStep {

@@ -15,22 +15,22 @@ export const ORDER_SYNTAX = "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:res
 
 const ORDER = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
 
-export interface Target {
+export interface OrderTarget {
   readonly clusterId: string;
   /** The last term in which the order is valid: a leader of a later term invalidates it. */
   readonly term: number | null;
 }
 
-export interface ForceOrder extends Target {
+export interface ForceOrder extends OrderTarget {
   readonly kind: "force";
   readonly survivor: string;
   readonly lost: readonly string[];
 }
 
-export type Order = ForceOrder | (Target & { readonly kind: "restore" | "empty" });
+export type RecoveryOrder = ForceOrder | (OrderTarget & { readonly kind: "restore" | "empty" });
 
 /** Parses a recovery order. Returns null if the syntax is wrong. */
-export function parseOrder(text: string): Order | null {
+export function parseOrder(text: string): RecoveryOrder | null {
   const [, clusterId, term, kind, survivor = "", lost] = ORDER.exec(text) ?? [];
   if (clusterId === undefined) return null;
   const target = { clusterId, term: term === undefined ? null : Number(term) };
@@ -38,7 +38,7 @@ export function parseOrder(text: string): Order | null {
   return { ...target, kind: "force", survivor, lost: lost?.split("+") ?? [] };
 }
 
-export function orderText(order: Order): string {
+export function orderText(order: RecoveryOrder): string {
   const target = order.term === null ? order.clusterId : `${order.clusterId}@${order.term}`;
   if (order.kind !== "force") return `${target}:${order.kind}`;
   return `${target}:force:${order.survivor}${order.lost.length === 0 ? "" : `:${order.lost.join("+")}`}`;
@@ -50,6 +50,6 @@ export function firstValidTerm(clusterId: string, refused: string): number {
   return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;
 }
 
-export function isRefused({ clusterId, term }: Target, refused: string): boolean {
+export function isRefused({ clusterId, term }: OrderTarget, refused: string): boolean {
   return (term ?? 0) < firstValidTerm(clusterId, refused);
 }

@@ -5,11 +5,11 @@
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import {
   type Facts,
-  type Mark,
+  type MembershipMark,
   type NoFiles,
   type OwnFiles,
-  type Presence,
-  bareHolder,
+  type PeerState,
+  minimalReplicaState,
   ownLog,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
@@ -17,7 +17,7 @@ import { type PeerList, type PlatformView, peerNamed } from "./platform.ts";
 import type { WaitStep } from "./step.ts";
 
 /** Returns whether the files belong to a member of a cluster that has not been replaced. */
-export function isInUse({ standing }: Mark): boolean {
+export function isInUse({ standing }: MembershipMark): boolean {
   return standing === "new" || standing === "member";
 }
 
@@ -31,7 +31,7 @@ export function needsOperator({ condition }: OwnFiles): boolean {
  * They list the members of the original, in which this process would take a member's place. The copy of a single member would send
  * new members there. But a single member that has no pod's address, such as a converted etcd at localhost, is no copy.
  */
-export function isFromElsewhere({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
+export function isFromOtherInstallation({ platform, peers }: AutomaticIntent, local: OwnFiles): boolean {
   const listed = ownLog(local)?.members.map(({ address }) => address) ?? local.listed;
   const mayBeCopy = listed.length > 1 || listed.some((address) => /^([^.]+\.){3}svc[.:]/.test(address));
   return platform !== null && mayBeCopy && !listed.some((address) => isOfInstallation(peers, address));
@@ -50,34 +50,39 @@ function isOfInstallation(peers: PeerList, address: string): boolean {
   return namespace === undefined || ownNamespace === undefined || namespace === ownNamespace;
 }
 
-export function ownPresence(
+export function ownPeerState(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
   view: PlatformView | null,
-): Presence {
+): PeerState {
   if (local.kind === "empty") return { kind: "empty" };
   const { log, replaces, forcedAt, clusterId } = local;
   if (local.standing === "pending") {
     // Until the cluster record is updated, forced files count as data of their former cluster.
-    return replaces && forcedAt ? bareHolder(replaces, forcedAt) : { kind: "starting", hasFiles: true };
+    return replaces && forcedAt
+      ? minimalReplicaState(replaces, forcedAt)
+      : { kind: "starting", hasFiles: true };
   }
   const isUnrecorded = clusterId !== "" && clusterId !== (view?.record?.clusterId ?? clusterId);
   if (!isInUse(local) || isUnrecorded || log === "unreadable") return { kind: "stopped" };
   if (log === "unread") return { kind: "starting", hasFiles: true };
   const holder = { ...log, refusedOrder: local.refusedOrder, formerClusters: local.formerClusters };
   // A copy reports no members, so that surveys do not follow them to the original installation.
-  if (isFromElsewhere(intent, local)) return { ...holder, mayVote: false, needsForce: true, members: [] };
+  if (isFromOtherInstallation(intent, local))
+    return { ...holder, mayVote: false, needsForce: true, members: [] };
   return needsOperator(local) ? { ...holder, mayVote: false, needsForce: true } : holder;
 }
 
 /** The answer of a member that says nothing about its files. */
-export const UNTOLD: Presence = { kind: "starting", hasFiles: false };
+export const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: false };
 
 /** Returns what a member answers while it waits, or after a step has failed, for which `step` is null. */
-export function presenceWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): Presence {
-  if (local.kind === "etcd") return UNTOLD;
+export function peerStateWhileWaiting({ intent, local, survey }: Facts, step: WaitStep | null): PeerState {
+  if (local.kind === "etcd") return UNKNOWN_PEER_STATE;
   if (step?.obstacle === "otherCluster") return { kind: "stopped" };
-  if (intent.kind === "automatic") return ownPresence(intent, local, survey?.view ?? null);
+  if (intent.kind === "automatic") return ownPeerState(intent, local, survey?.view ?? null);
   // Answer as an empty server, because a cluster sends a Claim only to a server that returns a status.
-  return step?.obstacle === "listening" || step?.obstacle === "called" ? { kind: "empty" } : UNTOLD;
+  return step?.obstacle === "listening" || step?.obstacle === "called"
+    ? { kind: "empty" }
+    : UNKNOWN_PEER_STATE;
 }

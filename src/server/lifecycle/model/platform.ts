@@ -17,7 +17,7 @@ export interface PeerName {
 /** The source of peer addresses: a list, a name pattern, or SRV records. */
 export interface PeerList {
   /** Resolves to the first members of a cluster without a platform, in the same order at all members. Rejects with RaftKvError if a lookup fails. */
-  founders(): Promise<readonly PeerName[]>;
+  initialMembers(): Promise<readonly PeerName[]>;
   /** Returns the peer with this ordinal in the name pattern; null if there is no pattern. */
   at(ordinal: number): PeerName | null;
   /** Returns an address's ordinal in the name pattern; null if it does not match, or there is no pattern. */
@@ -25,7 +25,7 @@ export interface PeerList {
 }
 
 /** The cluster record, which the platform stores outside all volumes. It names the only cluster that may serve. */
-export interface ClusterRecord {
+export interface PlatformClusterRecord {
   readonly clusterId: string;
   /** The clusters that a force, a restore or a fresh start has replaced. "none" if it began with the order none:restore. */
   readonly replaced: readonly string[];
@@ -40,7 +40,7 @@ export interface ClusterRecord {
 export interface PlatformView {
   /** The desired number of members. Those with an ordinal below it should run. */
   readonly wantedSize: number;
-  readonly record: ClusterRecord | null;
+  readonly record: PlatformClusterRecord | null;
   /** The operator's order to recover; "": none. */
   readonly order: string;
   /** The location of the backup agent's archive, and the flags that open it. Empty: no agent is installed. Absent: unknown. */
@@ -50,7 +50,7 @@ export interface PlatformView {
 }
 
 /** Options for a periodic read. After a failure, the platform may back off, and reject such reads for some seconds. */
-export interface Poll {
+export interface PollOptions {
   /** How long a cached answer may be reused, provided that a watch has seen no change. */
   readonly maxAgeMs: number;
 }
@@ -61,9 +61,9 @@ export interface Poll {
  */
 export interface Platform {
   /** Reads the desired size, the cluster record and the recovery order. Uses a cache only as far as `poll` allows. */
-  read(poll?: Poll): Promise<PlatformView>;
+  read(poll?: PollOptions): Promise<PlatformView>;
   /** Replaces the cluster record by compare-and-swap. Resolves to false if it is no longer `former`. */
-  swap(former: ClusterRecord | null, next: Omit<ClusterRecord, "version">): Promise<boolean>;
+  swap(former: PlatformClusterRecord | null, next: Omit<PlatformClusterRecord, "version">): Promise<boolean>;
 }
 
 export interface AutoJoin {

@@ -8,48 +8,48 @@ import {
   type Facts,
   type NoFiles,
   type OwnFiles,
-  type Survey,
+  type PeerSurvey,
   type SurveyedPeer,
-  holdersAmong,
+  replicasAmong,
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
-import { NO_CLUSTER, ORDER_SYNTAX, type Order, isRefused, parseOrder } from "./order.ts";
-import { isInUse, ownPresence } from "./own-presence.ts";
+import { NO_CLUSTER, ORDER_SYNTAX, type RecoveryOrder, isRefused, parseOrder } from "./order.ts";
+import { isInUse, ownPeerState } from "./own-presence.ts";
 import { addressNamed, nameInOrder } from "./platform.ts";
-import type { CountedMember } from "./step.ts";
+import type { SurveyedMember } from "./step.ts";
 
-export const VOID = "it is void, because the cluster has been able to go on since. Remove it";
+export const VOID_ORDER_REASON = "it is void, because the cluster has been able to go on since. Remove it";
 
-export interface Scene extends Facts {
+export interface DecisionContext extends Facts {
   readonly intent: AutomaticIntent;
   readonly local: NoFiles | OwnFiles;
-  readonly survey: Survey;
+  readonly survey: PeerSurvey;
   /** The clusters that respond and have not been replaced. */
   readonly clusters: readonly SeenCluster[];
   readonly replaced: readonly string[];
   /** The cluster that this member belongs to, or would join; NO_CLUSTER if none is known. */
   readonly clusterId: string;
   /** The target cluster's actual and desired members, sorted by name. */
-  readonly members: readonly CountedMember[];
-  readonly self: CountedMember;
+  readonly members: readonly SurveyedMember[];
+  readonly self: SurveyedMember;
   /** Without a platform, the members whose addresses another cluster with a leader has, as after a restore that this member has missed. */
-  readonly inOtherCluster: readonly CountedMember[];
+  readonly inOtherCluster: readonly SurveyedMember[];
   /** The recovery order's text, valid or not; "" if there is none. */
   readonly given: string;
   /** The parsed recovery order; null if there is none, or it is invalid for this cluster. */
-  readonly order: Order | null;
+  readonly order: RecoveryOrder | null;
   /** Why the recovery order is invalid; otherwise "". */
   readonly whyInvalid: string;
   /** The last recovery order that was invalidated; "" if there is none. */
   readonly refused: string;
 }
 
-export function sceneOf(
+export function decisionContextOf(
   intent: AutomaticIntent,
   local: NoFiles | OwnFiles,
-  survey: Survey,
+  survey: PeerSurvey,
   facts: Facts,
-): Scene {
+): DecisionContext {
   const view = survey.view ?? facts.recalled.view;
   const seen = clustersAmong(survey.peers);
   const replaced = [
@@ -61,11 +61,11 @@ export function sceneOf(
   const given = view?.order || intent.order;
   const parsed = parseOrder(given);
   const base = { ...facts, intent, local, survey, clusters, replaced, given };
-  const clusterId = view?.record?.clusterId ?? meantCluster(base, parsed);
+  const clusterId = view?.record?.clusterId ?? targetClusterId(base, parsed);
   const refused = view?.record?.refused ?? local.refusedOrder;
-  const whyInvalid = given === "" ? "" : whyInvalidOf(parsed, clusterId, refused);
+  const whyInvalid = given === "" ? "" : whyOrderInvalid(parsed, clusterId, refused);
   const order = whyInvalid === "" ? parsed : null;
-  const members = countMembers(base, clusterId, order);
+  const members = collectMembers(base, clusterId, order);
   const self = defined(
     members.find(({ address }) => address === intent.self.address),
     "a member counts itself",
@@ -78,10 +78,13 @@ export function sceneOf(
   return { ...base, clusterId, members, self, inOtherCluster, order, whyInvalid, refused };
 }
 
-type Base = Pick<Scene, "intent" | "local" | "survey" | "recalled" | "clusters">;
+type PartialContext = Pick<DecisionContext, "intent" | "local" | "survey" | "recalled" | "clusters">;
 
 /** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
-function meantCluster({ intent, local, clusters, recalled }: Base, order: Order | null): string {
+function targetClusterId(
+  { intent, local, clusters, recalled }: PartialContext,
+  order: RecoveryOrder | null,
+): string {
   if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER;
   if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
   if (clusters[0] !== undefined) return clusters[0].clusterId;
@@ -90,22 +93,26 @@ function meantCluster({ intent, local, clusters, recalled }: Base, order: Order 
   return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER;
 }
 
-function whyInvalidOf(order: Order | null, clusterId: string, refused: string): string {
+function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
     return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now. Remove it`;
-  return isRefused(order, refused) ? VOID : "";
+  return isRefused(order, refused) ? VOID_ORDER_REASON : "";
 }
 
 /**
  * Returns this member, the desired members, all peers with files, and all members that those list. Unreachable guessed
  * addresses are left out.
  */
-function countMembers(base: Base, clusterId: string, order: Order | null): readonly CountedMember[] {
+function collectMembers(
+  base: PartialContext,
+  clusterId: string,
+  order: RecoveryOrder | null,
+): readonly SurveyedMember[] {
   const { intent, local, survey, recalled } = base;
-  const own = { ...ownPresence(intent, local, survey.view), address: intent.self.address };
+  const own = { ...ownPeerState(intent, local, survey.view), address: intent.self.address };
   const found = [own, ...survey.peers.map((peer) => asMemberOf(clusterId, peer))];
-  const holders = holdersAmong(found);
+  const holders = replicasAmong(found);
   const ownId = own.kind === "holder" ? own.id : null;
   const listed = holders.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
   const withFiles = found.filter(
@@ -120,7 +127,7 @@ function countMembers(base: Base, clusterId: string, order: Order | null): reado
     ];
     for (const address of survivor === null ? known : [...known, survivor]) addresses.add(address);
   }
-  return Array.from(addresses, (address): CountedMember => ({
+  return Array.from(addresses, (address): SurveyedMember => ({
     ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
     name: nameInOrder(intent, survey.wanted, address),
     ordinal: intent.peers.ordinalOf(address),

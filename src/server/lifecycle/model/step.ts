@@ -1,8 +1,8 @@
 /** The results of `decide`. act.ts carries them out. */
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { Holder, SurveyedPeer } from "./facts.ts";
+import type { ReplicaState, SurveyedPeer } from "./facts.ts";
 import type { BootstrapStep, JoinStep, RejoinStep } from "./intent.ts";
-import type { Order } from "./order.ts";
+import type { RecoveryOrder } from "./order.ts";
 
 export type Step =
   /** `decide` needs more facts: the answers of the other members, or the end of the own log. */
@@ -17,7 +17,7 @@ export type Action =
   /** Asks the leader at this address to add the member as a learner. */
   | { readonly kind: "apply"; readonly clusterId: string; readonly leader: string }
   /** Bootstraps a cluster of one on a platform, with pending files. Existing files are set aside. */
-  | { readonly kind: "found"; readonly order: Order | null }
+  | { readonly kind: "found"; readonly order: RecoveryOrder | null }
   /** Enters the cluster of the pending files in the platform's cluster record. */
   | { readonly kind: "record" }
   /**
@@ -56,17 +56,17 @@ export interface ServeStep {
   readonly kind: "serve";
   readonly advice: Advice | null;
   /** A member of a competing cluster: one forced from the same origin as this one, or a replaced one that still runs. */
-  readonly rival: Holder | null;
+  readonly rival: ReplicaState | null;
 }
 
 export interface WaitStep {
   readonly kind: "wait";
-  readonly obstacle: Obstacle;
+  readonly obstacle: WaitReason;
   readonly advice: Advice | null;
 }
 
 /** The reason why a member waits. advice.ts has the message for each. */
-export type Obstacle =
+export type WaitReason =
   | "listening"
   | "called"
   | "searching"
@@ -90,7 +90,7 @@ export interface Advice {
   readonly order: string;
   /** Why the order has no effect; "" if it has. */
   readonly objection: string;
-  readonly members: readonly CountedMember[];
+  readonly members: readonly SurveyedMember[];
   /** Whether the unreachable voters are a majority, and so may be serving behind a partition. */
   readonly mayServeElsewhere: boolean;
   /** What the operator should do; null if nothing is needed, or only starting the unreachable members can help. */
@@ -98,17 +98,17 @@ export interface Advice {
 }
 
 export type Remedy =
-  | Order
+  | RecoveryOrder
   | { readonly kind: "scale"; readonly size: number }
   | { readonly kind: "removeOrder" }
   /** These members serve another cluster, and only the operator knows which one has the right data. */
-  | { readonly kind: "chooseCluster"; readonly others: readonly CountedMember[] }
+  | { readonly kind: "chooseCluster"; readonly others: readonly SurveyedMember[] }
   /** The recovery order is valid, and the member called `name` has yet to carry it out. */
   | { readonly kind: "awaitMember"; readonly name: string };
 
 /** An actual or desired member of the target cluster, with its survey answer. */
-export type CountedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
+export type SurveyedMember = SurveyedPeer & { readonly name: string; readonly ordinal: number | null };
 
-export function waitStep(obstacle: Obstacle, advice: Advice | null = null): WaitStep {
+export function waitStep(obstacle: WaitReason, advice: Advice | null = null): WaitStep {
   return { kind: "wait", obstacle, advice };
 }

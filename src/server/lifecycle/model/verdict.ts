@@ -2,10 +2,10 @@
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
-import { type Holder, type Presence, holdersAmong } from "./facts.ts";
-import { type Order, firstValidTerm } from "./order.ts";
-import { type Scene, VOID } from "./scene.ts";
-import type { Advice, CountedMember, Remedy } from "./step.ts";
+import { type ReplicaState, type PeerState, replicasAmong } from "./facts.ts";
+import { type RecoveryOrder, firstValidTerm } from "./order.ts";
+import { type DecisionContext, VOID_ORDER_REASON } from "./scene.ts";
+import type { Advice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */
 export const LEADERLESS_MS = 5000;
@@ -22,12 +22,13 @@ export interface Objection {
  * set the files of a minority aside.
  */
 export function objectionToOrder(
-  order: Order,
-  { members, intent, self, inOtherCluster }: Scene,
+  order: RecoveryOrder,
+  { members, intent, self, inOtherCluster }: DecisionContext,
 ): Objection | null {
   const holders = survivorsAmong(members);
-  if (holders.some((holder) => hasOutlived(holder, order))) return { kind: "goesOn", why: VOID };
-  if (canGoOn(members))
+  if (holders.some((holder) => hasTermAfterOrder(holder, order)))
+    return { kind: "goesOn", why: VOID_ORDER_REASON };
+  if (hasOrCanElectLeader(members))
     return { kind: "goesOn", why: "the cluster has a leader, or a majority of its voters is running" };
   if (order.kind === "force" && inOtherCluster.length > 0)
     return { kind: "betterData", why: "it would make a second cluster" };
@@ -54,42 +55,49 @@ export function objectionToOrder(
 }
 
 /** Returns whether a member has an entry of a leader that was elected after the order was advised. */
-export function hasOutlived({ last }: Holder, { term }: Order): boolean {
+export function hasTermAfterOrder({ last }: ReplicaState, { term }: RecoveryOrder): boolean {
   return (last.term ?? 0) > (term ?? Infinity);
 }
 
 /** Returns what to tell the operator of a cluster without a leader. */
-export function adviceFor(scene: Scene): Advice {
-  const { order, members, clusterId, given } = scene;
-  const objection = order && objectionToOrder(order, scene);
+export function adviceFor(context: DecisionContext): Advice {
+  const { order, members, clusterId, given } = context;
+  const objection = order && objectionToOrder(order, context);
   const advice = { clusterId, order: given, members, mayServeElsewhere: mayServeElsewhere(members) };
-  if (scene.inOtherCluster.length > 0 && !canGoOn(members)) {
-    const remedy = { kind: "chooseCluster", others: scene.inOtherCluster } as const;
-    return { ...advice, objection: objection?.why ?? scene.whyInvalid, remedy };
+  if (context.inOtherCluster.length > 0 && !hasOrCanElectLeader(members)) {
+    const remedy = { kind: "chooseCluster", others: context.inOtherCluster } as const;
+    return { ...advice, objection: objection?.why ?? context.whyInvalid, remedy };
   }
   const actor = order?.kind === "force" ? members.find(({ name }) => name === order.survivor) : members[0];
   // The survivor restarts to carry out the order, so it may be unreachable for a while.
   const isRestarting =
-    order?.kind === "force" && actor !== undefined && isSilent(actor) && scene.leaderlessMs < PARTITION_MS;
-  if (order !== null && actor !== undefined && (objection === null || isRestarting || isBusy(order, actor)))
+    order?.kind === "force" &&
+    actor !== undefined &&
+    hasUnknownFiles(actor) &&
+    context.leaderlessMs < PARTITION_MS;
+  if (
+    order !== null &&
+    actor !== undefined &&
+    (objection === null || isRestarting || isCarryingOutOrder(order, actor))
+  )
     return { ...advice, objection: "", remedy: { kind: "awaitMember", name: actor.name } };
-  return { ...advice, objection: objection?.why ?? scene.whyInvalid, remedy: remedyFor(scene) };
+  return { ...advice, objection: objection?.why ?? context.whyInvalid, remedy: remedyFor(context) };
 }
 
-function mayServeElsewhere(members: readonly CountedMember[]): boolean {
+function mayServeElsewhere(members: readonly SurveyedMember[]): boolean {
   const voters = votersAmong(members);
-  return voters.length > 0 && voters.filter(isSilent).length >= majority(voters.length);
+  return voters.length > 0 && voters.filter(hasUnknownFiles).length >= majority(voters.length);
 }
 
-function isBusy(order: Order, actor: CountedMember): boolean {
+function isCarryingOutOrder(order: RecoveryOrder, actor: SurveyedMember): boolean {
   return order.kind === "force" && actor.kind === "starting";
 }
 
 /** Returns what the operator should do; null if nothing is needed, or the answer depends on unreachable members. */
-function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene): Remedy | null {
+function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: DecisionContext): Remedy | null {
   const wantedSize = survey.view?.wantedSize ?? Infinity;
-  if (canGoOn(members) || wantedSize === 0) return null;
-  const holders = holdersAmong(members);
+  if (hasOrCanElectLeader(members) || wantedSize === 0) return null;
+  const holders = replicasAmong(members);
   const refusals = [refused, ...holders.map(({ refusedOrder }) => refusedOrder)];
   const term = Math.max(
     ...refusals.map((text) => firstValidTerm(clusterId, text)),
@@ -109,22 +117,25 @@ function remedyFor({ clusterId, members, survey, refused, leaderlessMs }: Scene)
 }
 
 /** Returns whether nothing is known about the files at an address. */
-export function isSilent({ kind }: Presence): boolean {
+export function hasUnknownFiles({ kind }: PeerState): boolean {
   return kind === "silent" || kind === "starting" || kind === "stranger";
 }
 
-function namesOfSilent(members: readonly CountedMember[]): readonly string[] {
-  return members.filter(isSilent).map(({ name }) => name);
+function namesOfSilent(members: readonly SurveyedMember[]): readonly string[] {
+  return members.filter(hasUnknownFiles).map(({ name }) => name);
 }
 
 /** Returns the members from which a new cluster can be forced, the best one first. */
-function survivorsAmong(members: readonly CountedMember[]): readonly (CountedMember & Holder)[] {
-  return rankSurvivors(holdersAmong(members).filter(({ isBlank }) => !isBlank));
+function survivorsAmong(members: readonly SurveyedMember[]): readonly (SurveyedMember & ReplicaState)[] {
+  return rankSurvivors(replicasAmong(members).filter(({ isBlank }) => !isBlank));
 }
 
 /** Returns whether the members that answer have a leader or can elect one, without the member named `absent`. */
-export function canGoOn(members: readonly CountedMember[], absent: string | null = null): boolean {
-  const present = holdersAmong(members).filter(({ name }) => name !== absent);
+export function hasOrCanElectLeader(
+  members: readonly SurveyedMember[],
+  absent: string | null = null,
+): boolean {
+  const present = replicasAmong(members).filter(({ name }) => name !== absent);
   if (absent === null && present.some(({ leaderId }) => leaderId !== null)) return true;
   const voting = new Set(present.flatMap(({ id, mayVote }) => (mayVote && id !== null ? id : [])));
   const configuration = configurationAmong(members);
@@ -132,11 +143,11 @@ export function canGoOn(members: readonly CountedMember[], absent: string | null
 }
 
 /** Returns the membership according to the most complete log, because an old volume may have an outdated one. */
-function configurationAmong(members: readonly CountedMember[]): Configuration {
+function configurationAmong(members: readonly SurveyedMember[]): Configuration {
   return survivorsAmong(members).find((holder) => holder.members.length > 0)?.members ?? [];
 }
 
-function votersAmong(members: readonly CountedMember[]): readonly CountedMember[] {
+function votersAmong(members: readonly SurveyedMember[]): readonly SurveyedMember[] {
   const voters = configurationAmong(members).filter(({ voter }) => voter);
   return members.filter(({ address }) => voters.some((voter) => voter.address === address));
 }

@@ -29,20 +29,24 @@ import { memberOf, type Configuration } from "../../../engine/raft/configuration
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
-import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import type { RestoreSource } from "../../../backup/restore-source.ts";
 import { isServerData, serverFiles } from "../../../engine/storage/server-files.ts";
-import { createServerStorage, eraseServer, type Beginning } from "../../../engine/storage/server-storage.ts";
+import {
+  createServerStorage,
+  eraseServer,
+  type InitialServerState,
+} from "../../../engine/storage/server-storage.ts";
 import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
-import { callOnce } from "../../../net/probe.ts";
+import { callMemberOnce } from "../../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
-import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
-import { isStranger } from "../../../net/meant-cluster.ts";
-import type { Identity } from "../../../engine/storage/identity.ts";
+import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
+import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
-import { askSituation, noFilesAdvice } from "../next-step.ts";
+import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
 import type { BootstrapArgs, ServerStatus } from "../../../../proto/raft.ts";
 import { EMPTY_ORIGIN, type NewCluster } from "../model/intent.ts";
 
@@ -53,12 +57,12 @@ const POLL_MS = 50;
 const SEARCH_MS = 500;
 const LOG_INTERVAL_MS = 5000;
 
-const WHY_ALL =
+const ALL_MEMBERS_NEEDED_ADVICE =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
 /** Lets a bootstrapping server notice calls from an existing cluster, which takes precedence (facts/callers.ts). */
-interface Calls {
+interface ExistingClusterCalls {
   readonly handlers: Partial<Handlers<"KeyValueStore">>;
   /** Returns whether a cluster has called. This server may then still accept a cluster id, but must not create one. */
   readonly isHeld: () => boolean;
@@ -74,7 +78,7 @@ export async function bootstrap(
   server: NewServer,
   cluster: NewCluster,
   stop: AbortSignal,
-  calls: Calls | null = null,
+  calls: ExistingClusterCalls | null = null,
 ): Promise<void> {
   await checkDisk(server);
   const {
@@ -83,7 +87,7 @@ export async function bootstrap(
   } = cluster;
   await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
   const waiting = new WaitingServer(server, cluster, backup, calls);
-  await holdingPort(
+  await whileHoldingPort(
     server,
     () => waiting.untilCreated(stop, clusterId),
     waiting.handlers(),
@@ -95,8 +99,8 @@ export async function bootstrap(
 /** Creates the server's files, and erases them on failure. A partial restore would fill the disk, and block the next attempt. */
 export async function createOrLeaveNothing(
   { fs, stateDirectory, id }: NewServer,
-  identity: Identity,
-  beginning: Beginning,
+  identity: ServerIdentity,
+  beginning: InitialServerState,
 ): Promise<void> {
   const { directory, stateFile } = serverFiles(stateDirectory, id);
   const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
@@ -133,7 +137,7 @@ export async function absentMembers(
 /** Returns whether a server knows none of the addresses of `members`. Stale DNS may have led to it. */
 function isUnrelated({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
   const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
-  if (status.clusterId !== "") return isStranger(status, known);
+  if (status.clusterId !== "") return hasNoMemberAt(status, known);
   const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
   return listed.length > 0 && !listed.some((address) => known.includes(address));
 }
@@ -143,11 +147,11 @@ function askStatuses(
   members: Configuration,
 ): Promise<readonly Outcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
-    callOnce(authenticator.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
+    callMemberOnce(authenticator.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
   );
 }
 
-type DrawnIds = Omit<BootstrapArgs, "peers">;
+type NewClusterIds = Omit<BootstrapArgs, "peers">;
 
 class WaitingServer {
   readonly #server: NewServer;
@@ -157,7 +161,7 @@ class WaitingServer {
   /** The members, token and backup as text, which must be equal at all initial members. */
   readonly #peers: string;
   readonly #log: Logger;
-  readonly #calls: Calls | null;
+  readonly #calls: ExistingClusterCalls | null;
   /** The creation of the files; null until the cluster id is known. */
   #creation: Promise<void> | null = null;
   /** A description of each missing member, as last logged. */
@@ -165,9 +169,14 @@ class WaitingServer {
   #searchAtMs = -Infinity;
   /** Since when a running cluster lists this server, while the server with the lowest id is absent. */
   #listedSinceMs: number | null = null;
-  #advice: string = WHY_ALL;
+  #advice: string = ALL_MEMBERS_NEEDED_ADVICE;
 
-  constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null, calls: Calls | null) {
+  constructor(
+    server: NewServer,
+    cluster: NewCluster,
+    backup: RestoreSource | null,
+    calls: ExistingClusterCalls | null,
+  ) {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
     this.#server = server;
     this.#members = members;
@@ -237,7 +246,7 @@ class WaitingServer {
     this.#listedSinceMs ??= clock.nowMs();
     const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
-    if (found !== undefined) throw this.#missedCluster(found.status.clusterId, found.member);
+    if (found !== undefined) throw this.#missedBootstrapError(found.status.clusterId, found.member);
   }
 
   get #yieldsToClaims(): boolean {
@@ -254,8 +263,11 @@ class WaitingServer {
     this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
     const { id: own } = this.#server;
     const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
-    const situation = await askSituation(this.#server, running, own);
-    this.#advice = situation === null ? WHY_ALL : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
+    const situation = await surveyRunningCluster(this.#server, running, own);
+    this.#advice =
+      situation === null
+        ? ALL_MEMBERS_NEEDED_ADVICE
+        : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
     if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
     this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
       servers: absent.map(({ id }) => id),
@@ -269,7 +281,7 @@ class WaitingServer {
     // That peer is not ready to bootstrap: it is still looking for a running cluster.
     if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
-    if (clusterId !== "") throw this.#missedCluster(clusterId, member);
+    if (clusterId !== "") throw this.#missedBootstrapError(clusterId, member);
     const flags = this.#cluster.sharedFlags;
     if (peers === this.#peers) return id === member.id;
     throw this.#refusal(
@@ -277,37 +289,35 @@ class WaitingServer {
     );
   }
 
-  #missedCluster(clusterId: string, running: Member): NoFilesError {
+  #missedBootstrapError(clusterId: string, running: Member): NoFilesError {
     const { id, addresses } = this.#server;
     return new NoFilesError(
       `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.reached(running)}, but this server has no files`,
     );
   }
 
-  async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
-    const { clusterId } = drawn;
+  async #createCluster(others: Configuration, ids: NewClusterIds): Promise<void> {
+    const { clusterId } = ids;
     this.#server.system.secretFile.create(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
-    await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
-    return this.#create(drawn);
+    await Promise.all(others.map((member) => this.#sendClusterId(member, ids)));
+    return this.#create(ids);
   }
 
   /**
    * Sends the new cluster id. Retries only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
    * have lost its disk in between.
    */
-  async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
+  async #sendClusterId(member: Member, ids: NewClusterIds): Promise<void> {
     const { addresses, authenticator, system } = this.#server;
     const client = new RpcClient("KeyValueStore", addresses.reached(member), authenticator.asServer);
     const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {
-        const error = await client
-          .call("Bootstrap", { ...drawn, peers: this.#peers }, CREATE_TIMEOUT_MS)
-          .then(
-            () => null,
-            (reason: unknown) => reason,
-          );
+        const error = await client.call("Bootstrap", { ...ids, peers: this.#peers }, CREATE_TIMEOUT_MS).then(
+          () => null,
+          (reason: unknown) => reason,
+        );
         if (error === null) return;
         const hasNotArrived = error instanceof RaftKvError && error.code === "unavailable";
         if (!hasNotArrived || system.clock.nowMs() >= deadlineMs) {
@@ -321,17 +331,17 @@ class WaitingServer {
     }
   }
 
-  #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: DrawnIds): Promise<void> {
+  #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: NewClusterIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
-    const identity: Identity = {
+    const identity: ServerIdentity = {
       clusterId,
       serverId: id,
       members: this.#members,
       ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
       ...(this.#yieldsToClaims ? { yieldsToClaims: true } : {}),
     };
-    const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
+    const beginning = this.#backup === null ? {} : restoredInitialState(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
       createOrLeaveNothing(this.#server, identity, beginning),
     );
@@ -351,11 +361,11 @@ class WaitingServer {
         pid: process.pid,
         supportedVersion: SUPPORTED_VERSION,
       }),
-      Bootstrap: async ({ peers, ...drawn }) => {
+      Bootstrap: async ({ peers, ...ids }) => {
         if (this.#creation !== null || peers !== this.#peers) {
           throw this.#refusal("it has received an id already, or was started with other --peers");
         }
-        await this.#create(drawn);
+        await this.#create(ids);
         return { success: true };
       },
     };

@@ -10,10 +10,10 @@ import { pause } from "../../../base/clock.ts";
 import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { convertedMembers, type ConvertedMembers } from "../../../etcd-files/converted-cluster.ts";
 import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
-import { ETCD_FILES, ownId } from "../../../etcd-files/member-directory.ts";
+import { ETCD_MEMBER_DIRECTORY, readDataFilesId } from "../../../etcd-files/member-directory.ts";
 import { logFilesIn } from "../../../etcd-files/wal.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import { isLocked, requireRecognition } from "./conversion.ts";
+import { isLocked, requirePeerAuthentication } from "./conversion.ts";
 import { systemClock } from "../../system.ts";
 
 const MAX_ATTEMPTS = 3;
@@ -62,13 +62,15 @@ class ConversionCheck {
   constructor(directory: CheckedDirectory, findings: Findings) {
     this.#directory = directory;
     this.#findings = findings;
-    this.#databasePath = `${directory.path}/${ETCD_FILES}/snap/db`;
-    this.#logDirectory = directory.logDirectory ?? `${directory.path}/${ETCD_FILES}/wal`;
+    this.#databasePath = `${directory.path}/${ETCD_MEMBER_DIRECTORY}/snap/db`;
+    this.#logDirectory = directory.logDirectory ?? `${directory.path}/${ETCD_MEMBER_DIRECTORY}/wal`;
   }
 
   async run(): Promise<ConversionPlan> {
     const { isAlone } = this.#directory;
-    await this.#checkPlace().catch((error: unknown) => this.#findings.refusals.push(describeError(error)));
+    await this.#checkDirectory().catch((error: unknown) =>
+      this.#findings.refusals.push(describeError(error)),
+    );
     const found = await this.#read("the members", async (etcd) => {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
       if (etcd.isFenced)
@@ -78,7 +80,7 @@ class ConversionCheck {
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
     try {
       if (found.isAuthEnabled && this.#directory.provesMembers !== true)
-        requireRecognition(this.#directory, found.cluster.members);
+        requirePeerAuthentication(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));
     }
@@ -96,10 +98,10 @@ class ConversionCheck {
     return { cluster: found.cluster, data, isIncomplete: this.#isIncomplete };
   }
 
-  async #checkPlace(): Promise<void> {
+  async #checkDirectory(): Promise<void> {
     const { fs, path } = this.#directory;
     // `needsConversion` is safe in a dry run: it changes nothing while etcd's files are in the directory.
-    if ((await ownId(fs, path)) === null) await needsConversion(fs, path);
+    if ((await readDataFilesId(fs, path)) === null) await needsConversion(fs, path);
     else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
     await access(path, constants.W_OK).catch((cause: unknown) => {
       throw new RaftKvError("io", `this user cannot write to ${path}: ${describeError(cause)}`, { cause });
@@ -126,13 +128,13 @@ class ConversionCheck {
   async #read<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
     const { fs, path } = this.#directory;
     for (let attempts = 1; ; attempts++) {
-      const before = await this.#timesOfChange();
+      const before = await this.#modificationTimes();
       try {
         await using etcd = await inspectEtcdDirectory(fs, path, this.#logDirectory);
         return await use(etcd);
       } catch (error) {
         await pause(systemClock, SETTLE_MS);
-        if ((await this.#timesOfChange()) === before) {
+        if ((await this.#modificationTimes()) === before) {
           if (!(error instanceof RaftKvError)) throw error;
           this.#findings.refusals.push(error.message);
           return null;
@@ -147,7 +149,7 @@ class ConversionCheck {
     }
   }
 
-  async #timesOfChange(): Promise<string> {
+  async #modificationTimes(): Promise<string> {
     const logFiles = await logFilesIn(this.#directory.fs, this.#logDirectory).catch(() => []);
     const found = await Promise.all(
       [this.#databasePath, ...logFiles].map((path) => stat(path).catch(() => null)),

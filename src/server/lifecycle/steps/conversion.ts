@@ -15,7 +15,7 @@
  * from one that has voted and was put back to etcd's files. So it comes back as after a lost disk (rejoin.ts).
  */
 import { readFile, stat } from "node:fs/promises";
-import { checkPeer, HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { createClusterSecret } from "../../../auth/cluster-secret.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
@@ -30,26 +30,26 @@ import { pause } from "../../../base/clock.ts";
 import type { Member } from "../../../engine/raft/entry.ts";
 import { replaceEtcdFiles } from "../../../etcd-files/conversion-files.ts";
 import {
-  convertedBeginning,
+  convertedInitialState,
   convertedCluster,
   FIRST_POSITION,
   type ConvertedCluster,
 } from "../../../etcd-files/converted-cluster.ts";
-import { notConverted, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
+import { notConvertedError, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { acceptsOnlyCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
-import { isStranger } from "../../../net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
 import { decodeUsers, fetchUsers } from "./first-users.ts";
 import { loggedProgress } from "./import-progress.ts";
-import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
+import { whileHoldingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { systemClock } from "../../system.ts";
 import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { longIdsField } from "../../../engine/storage/member-ids.ts";
-import type { Identity } from "../../../engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { Conversion } from "../../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
@@ -97,7 +97,7 @@ class ConvertingServer {
   /** Runs the conversion. Resolves to the path where etcd's files were set aside. */
   async run(): Promise<string> {
     const [server, { etcd }] = [this.#server, this.#conversion];
-    const setAside = await holdingPort(server, () => this.#convertOwnData(), this.#handlers());
+    const setAside = await whileHoldingPort(server, () => this.#convertOwnData(), this.#handlers());
     if (setAside !== null) return setAside;
     const identity = this.#identity();
     const { clusterId } = identity;
@@ -119,7 +119,7 @@ class ConvertingServer {
     const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
     const hasSecret = this.#server.authenticator.secret.isGiven === true;
     if (cluster.state.auth.isEnabled && !hasSecret && !acceptsOnlyCertificates(this.#server))
-      requireRecognition(etcd, members);
+      requirePeerAuthentication(etcd, members);
     await etcd.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
     if (isFirst) createClusterSecret(secretPath);
@@ -151,7 +151,7 @@ class ConvertingServer {
         return clusterId !== "";
       });
     }
-    const beginning = convertedBeginning(cluster, auth);
+    const beginning = convertedInitialState(cluster, auth);
     return replaceEtcdFiles(fs, etcd, () =>
       createServerStorage(fs, stateDirectory, this.#identity(), beginning),
     );
@@ -173,9 +173,10 @@ class ConvertingServer {
       mistaken.delete(member);
       if (status instanceof RaftKvError) return;
       const difference = differenceOf(status, defined(this.#cluster, "the files were read"));
-      if (difference !== null && status.clusterId !== "" && isStranger(status, [...known, address]))
+      if (difference !== null && status.clusterId !== "" && hasNoMemberAt(status, [...known, address]))
         return void mistaken.set(member, `${address} ${difference}`);
-      if (difference !== null) throw notConverted(stateDirectory, `the member at ${address} ${difference}`);
+      if (difference !== null)
+        throw notConvertedError(stateDirectory, `the member at ${address} ${difference}`);
       if (status.id !== member.id)
         return void mistaken.set(
           member,
@@ -226,7 +227,7 @@ class ConvertingServer {
     };
   }
 
-  #identity(): Identity {
+  #identity(): ServerIdentity {
     const { longIds, ...identity } = defined(this.#cluster, "the files were read").identity;
     return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
   }
@@ -243,7 +244,7 @@ class ConvertingServer {
 async function usersAt(authenticator: Authenticator, address: string): Promise<AuthState> {
   const { users } = await checkPeer(authenticator, address);
   if (users !== "") return decodeUsers(users, address);
-  throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
+  throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${PEER_AUTH_HINT}`);
 }
 
 function differenceOf(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
@@ -258,7 +259,10 @@ function differenceOf(status: ServerStatus, { origin, identity }: ConvertedClust
  * Throws if the members are on several machines, where they cannot authenticate each other without certificates or a
  * configured secret.
  */
-export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
+export function requirePeerAuthentication(
+  { path }: Pick<EtcdDirectory, "path">,
+  members: readonly Member[],
+): void {
   const areLocal = members.every(({ address }) => isLocalAddress(address));
   if (members.length === 1 || areLocal) return;
   const why = "authentication is enabled, and then members on several machines need certificates or a secret";

@@ -10,10 +10,10 @@ import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
 import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
-import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
+import type { RecoveryCandidate } from "../../../engine/storage/copies/assembly.ts";
 import {
-  adoptAssembly,
-  assembleCopy,
+  adoptCandidate,
+  findCandidateInCopy,
   findCopy,
   type CopiedFiles,
 } from "../../../engine/storage/copies/copied-files.ts";
@@ -23,26 +23,26 @@ import { setLostEndAside } from "../../../engine/storage/rebuild/set-aside.ts";
 import { readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 import type { ServerFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
-import type { ServerProcess } from "../../options.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import type { MemberProcess } from "../../options.ts";
+import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { mayNeedLogin } from "./saved-users.ts";
-import { type RollCall, callRoll } from "./roll-call.ts";
+import { type TermPoll, pollTerms } from "./roll-call.ts";
 
 /**
  * How long a copy waits for all voters. Copies end at different entries, and if two older ones elected a leader, the
  * newest would diverge.
  */
-const ROLL_CALL_MS = 5000;
+const TERM_POLL_TIMEOUT_MS = 5000;
 const RETRY_MS = 100;
-const IS_COPY =
+const COPY_WARNING =
   "the files of this member are a copy: they lack whatever the original has written since the copy began";
-const IS_SHORT =
+const SHORT_LOG_WARNING =
   "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
   "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 
 interface CopiedServer extends NewServer {
   readonly files: ServerFiles;
-  readonly process: ServerProcess;
+  readonly process: MemberProcess;
 }
 
 /** Prepares copied files for a start, and leaves original files alone. Resolves to whether they are a copy without damage. */
@@ -54,12 +54,12 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
   try {
     const isLive = copy.kind === "copy" && !copy.wasStopped;
     const isReady = !isLive && (await findDamage(fs, files, id)) === null;
-    const assembly = isReady ? null : await assembleForStart(server, copy);
-    const fields = { ...(assembly && { lastLogIndex: assembly.last.index }), syncedIndex: copy.mark.index };
-    if (copy.kind === "copy" || assembly !== null) process.log.warn(IS_COPY, fields, "startedFromCopy");
-    if (assembly === null) return false;
-    if (endsBefore(assembly.last, copy.mark)) process.log.warn(IS_SHORT, fields);
-    await awaitVoters(server, assembly, copy);
+    const candidate = isReady ? null : await findStartableCandidate(server, copy);
+    const fields = { ...(candidate && { lastLogIndex: candidate.last.index }), syncedIndex: copy.mark.index };
+    if (copy.kind === "copy" || candidate !== null) process.log.warn(COPY_WARNING, fields, "startedFromCopy");
+    if (candidate === null) return false;
+    if (endsBefore(candidate.last, copy.mark)) process.log.warn(SHORT_LOG_WARNING, fields);
+    await awaitVoters(server, candidate, copy);
     return true;
   } finally {
     await lock.release();
@@ -67,20 +67,23 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
 }
 
 /** Resolves to the recovery candidate of a copy that only awaits the voters' answers; otherwise to null. */
-export async function pendingCopy(server: CopiedServer): Promise<Assembly | null> {
+export async function pendingCopy(server: CopiedServer): Promise<RecoveryCandidate | null> {
   const copy = await findCopy(server.fs, server.files);
-  return copy && assembleForStart(server, copy);
+  return copy && findStartableCandidate(server, copy);
 }
 
 /**
  * Finds the copy's recovery candidate. Resolves to null if a truncation has lost synced entries, which only a forced
  * start accepts.
  */
-async function assembleForStart({ fs, files }: CopiedServer, copy: CopiedFiles): Promise<Assembly | null> {
-  const assembly = await assembleCopy(fs, files, copy);
+async function findStartableCandidate(
+  { fs, files }: CopiedServer,
+  copy: CopiedFiles,
+): Promise<RecoveryCandidate | null> {
+  const candidate = await findCandidateInCopy(fs, files, copy);
   // Detecting a truncation relies on the log's padding, which is known only for releases that record an origin.
-  if (copy.mark.origin === undefined) return assembly;
-  return assembly?.isTruncated && endsBefore(assembly.last, copy.mark) ? null : assembly;
+  if (copy.mark.origin === undefined) return candidate;
+  return candidate?.isTruncated && endsBefore(candidate.last, copy.mark) ? null : candidate;
 }
 
 /**
@@ -89,34 +92,38 @@ async function assembleForStart({ fs, files }: CopiedServer, copy: CopiedFiles):
  */
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
-  assembly: Assembly,
-  { bound, highestTerm }: RollCall,
+  candidate: RecoveryCandidate,
+  { bound, highestTerm }: TermPoll,
 ): Promise<boolean> {
-  const { state, last, configuration } = assembly;
+  const { state, last, configuration } = candidate;
   // A member that has not learned its cluster yet knows no voter to ask.
   if (bound === null || configuration.length === 0) return false;
   const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
   const hardState = endsBefore(last, bound) ? hardStateAfterLostEnd(voted, bound) : voted;
   const synced = await readSyncedEnd(fs, files.directory, state);
   if ((synced?.index ?? 0) > Math.max(last.index, bound.index)) await setLostEndAside(fs, files);
-  await adoptAssembly(fs, files, assembly, hardState);
+  await adoptCandidate(fs, files, candidate, hardState);
   return true;
 }
 
-async function awaitVoters(server: CopiedServer, assembly: Assembly, copy: CopiedFiles): Promise<void> {
+async function awaitVoters(
+  server: CopiedServer,
+  candidate: RecoveryCandidate,
+  copy: CopiedFiles,
+): Promise<void> {
   const { fs, files, id, addresses, process } = server;
   const { clock } = server.system;
-  const { configuration, state, last } = assembly;
+  const { configuration, state, last } = candidate;
   const { clusterId } = state.identity;
   const keepAsking = async (): Promise<void> => {
-    for (const endMs = clock.nowMs() + ROLL_CALL_MS; ; await pause(clock, RETRY_MS)) {
-      const roll = await callRoll(server, clusterId, configuration);
+    for (const endMs = clock.nowMs() + TERM_POLL_TIMEOUT_MS; ; await pause(clock, RETRY_MS)) {
+      const poll = await pollTerms(server, clusterId, configuration);
       // A majority's answer suffices only for a certain copy. Files whose attributes alone have changed may be a
       // damaged original.
-      const majorityBound = copy.kind === "copy" ? roll.majorityBound : null;
-      const isEnough = !roll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
-      if (await adoptCopy(server, assembly, isEnough ? { ...roll, bound: majorityBound } : roll)) return;
-      if (roll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
+      const majorityBound = copy.kind === "copy" ? poll.majorityBound : null;
+      const isEnough = !poll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
+      if (await adoptCopy(server, candidate, isEnough ? { ...poll, bound: majorityBound } : poll)) return;
+      if (poll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
     }
   };
   if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
@@ -124,7 +131,7 @@ async function awaitVoters(server: CopiedServer, assembly: Assembly, copy: Copie
     .filter((member) => member.id !== id)
     .map((member) => addresses.reached(member));
   const isEnabled = await mayNeedLogin(server, await readRecoverableState(fs, files, id), contacts);
-  return holdingPort(
+  return whileHoldingPort(
     { ...server, authority: { ...NO_USERS, isEnabled } },
     keepAsking,
     { ReadFile: readFileHandler(fs, files, clusterId, () => last) },

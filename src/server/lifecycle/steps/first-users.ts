@@ -5,7 +5,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { authItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
 import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
-import { checkPeer, HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import { checkPeer, PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import { saveUsers } from "../../../engine/storage/users-file.ts";
 import type { NewServer } from "./new-server.ts";
@@ -39,7 +39,10 @@ export async function fetchUsers(
     throw error;
   });
   if (member?.authEnabled && member.refusesCaller) {
-    throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${address} does not recognise this server: ${PEER_AUTH_HINT}`,
+    );
   }
   if (member === null || member.users === "") return;
   const auth = decodeUsers(member.users, address);

@@ -7,7 +7,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
 import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
-import type { ServerProcess } from "../../options.ts";
+import type { MemberProcess } from "../../options.ts";
 import { FORCE_NOTICE, type ForceNotice, readRecord } from "../facts/survey.ts";
 import { type NewServer, serveWaiting } from "./new-server.ts";
 
@@ -20,7 +20,7 @@ const POLL_MS = 1000;
  * it also waits until its name leads here. Rejects as `serveWaiting`.
  */
 export async function announceForce(
-  server: NewServer & ServerProcess,
+  server: NewServer & MemberProcess,
   former: FormerCluster,
   notice: ForceNotice,
   mayBePod: boolean,

@@ -10,8 +10,8 @@ import {
   forceServerStorage,
 } from "../../../engine/storage/recovery/forced-cluster.ts";
 import type { ForceMark } from "../facts/force-mark.ts";
-import { type Place, markFiles } from "../facts/own-files.ts";
-import { type ForceNotice, type Surveyor, takeSurvey } from "../facts/survey.ts";
+import { type StateLocation, writeMembershipMark } from "../facts/own-files.ts";
+import { type ForceNotice, type SurveyDependencies, takeSurvey } from "../facts/survey.ts";
 import { judgeForce } from "../model/force-guard.ts";
 import type { AutomaticIntent } from "../model/intent.ts";
 
@@ -19,23 +19,23 @@ import type { AutomaticIntent } from "../model/intent.ts";
 const ANSWER_TIMEOUT_MS = 10_000;
 const RIVAL_POLL_MS = 200;
 
-const LOST_WRITES =
+const LOST_WRITES_WARNING =
   "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
 
-const UNBUMPED_RISK =
+const REUSED_REVISIONS_WARNING =
   "the revisions of lost writes will be used again for other writes. Watchers and caches that know them, such as those of " +
   "Kubernetes, miss changes without an error. Restart all clients, or force with --bump-revision 1000000000 --mark-compacted";
 
-const LEFT_OUT =
+const SKIPPED_TXN_WARNING =
   "a transaction is left out, even if it was acknowledged. Later writes may have other revisions, and later transactions other outcomes";
 
-interface SurvivingServer extends Surveyor, Place {
+interface SurvivingServer extends SurveyDependencies, StateLocation {
   readonly id: MemberId;
   readonly log: Logger;
 }
 
 /** Shows `notice` to the other members, with its later changes. */
-export type Announce = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
+export type ForceAnnouncer = (former: FormerCluster, notice: ForceNotice) => Promise<void>;
 
 /**
  * Performs --force-new-cluster, and records success or refusal in `mark`. Rejects like `forceServerStorage`, and with
@@ -46,17 +46,17 @@ export async function forceNewCluster(
   mark: ForceMark,
   bump: number,
   clusterId: string,
-  announce: Announce | null,
+  announce: ForceAnnouncer | null,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
-    const objection = await askGuard(server, former, announce);
+    const objection = await findForceObjection(server, former, announce);
     if (objection !== null) await mark.refuse(objection);
   };
   const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
   await mark.set();
   logForced(log, forced, clusterId, "Remove --force-new-cluster, and add members with empty directories");
-  if (bump === 0) log.warn(UNBUMPED_RISK);
+  if (bump === 0) log.warn(REUSED_REVISIONS_WARNING);
 }
 
 /**
@@ -68,14 +68,16 @@ export async function forceByOrder(
   { platform, self }: AutomaticIntent,
   isCopy: boolean,
   clusterId: string,
-  announce: Announce,
+  announce: ForceAnnouncer,
 ): Promise<void> {
   const { fs, stateDirectory, id, log } = server;
   const check = async (former: FormerCluster): Promise<void> => {
-    const objection = isCopy ? null : await askGuard(server, former, platform === null ? announce : null);
+    const objection = isCopy
+      ? null
+      : await findForceObjection(server, former, platform === null ? announce : null);
     if (objection !== null) throw new RaftKvError("unavailable", objection);
     if (platform !== null)
-      await markFiles(server, {
+      await writeMembershipMark(server, {
         clusterId,
         id,
         standing: "pending",
@@ -89,10 +91,10 @@ export async function forceByOrder(
 }
 
 /** Surveys the peers until no concurrent forced start can still win. Resolves to why this one is refused, or to null. */
-async function askGuard(
+async function findForceObjection(
   server: SurvivingServer,
   former: FormerCluster,
-  announce: Announce | null,
+  announce: ForceAnnouncer | null,
 ): Promise<string | null> {
   const { id } = server;
   const { clusterId, last, others } = former;
@@ -115,7 +117,7 @@ async function askGuard(
 
 function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
   const { former, last, keys, revision, endedAlarms } = forced;
-  log.warn(`${LOST_WRITES} ${nextStep}`, {
+  log.warn(`${LOST_WRITES_WARNING} ${nextStep}`, {
     survivor: former.own.id,
     clusterId,
     formerClusterId: former.clusterId,
@@ -133,6 +135,6 @@ function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextSt
     log.warn("the state file was not used, because it does not fit the other files", {
       why: forced.stateDamage,
     });
-  for (const why of forced.leftOut) log.warn(LEFT_OUT, { why });
+  for (const why of forced.leftOut) log.warn(SKIPPED_TXN_WARNING, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
 }

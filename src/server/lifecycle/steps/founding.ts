@@ -5,31 +5,31 @@
  */
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { Identity } from "../../../engine/storage/identity.ts";
-import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import type { ServerIdentity } from "../../../engine/storage/identity.ts";
+import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
-import type { ServerProcess } from "../../options.ts";
-import { markFiles } from "../facts/own-files.ts";
+import type { MemberProcess } from "../../options.ts";
+import { writeMembershipMark } from "../facts/own-files.ts";
 import { type Facts, filesOf } from "../model/facts.ts";
-import type { AutomaticIntent, Origin } from "../model/intent.ts";
-import { NO_CLUSTER, type Order, orderText } from "../model/order.ts";
+import type { AutomaticIntent, ClusterOrigin } from "../model/intent.ts";
+import { NO_CLUSTER, type RecoveryOrder, orderText } from "../model/order.ts";
 import type { PeerName } from "../model/platform.ts";
 import { createOrLeaveNothing } from "./bootstrap.ts";
 import { type NewServer, checkDisk } from "./new-server.ts";
 import { logRestored, openBackup } from "./restoring.ts";
 
 /** Creates the pending files of a cluster of one. `inEmptyDirectory` sets existing files aside, and calls its argument. */
-export async function foundAlone(
-  server: NewServer & ServerProcess,
+export async function bootstrapAlone(
+  server: NewServer & MemberProcess,
   { address }: PeerName,
-  order: Order | null,
-  { backupPath, archive, bump }: Origin,
+  order: RecoveryOrder | null,
+  { backupPath, archive, bump }: ClusterOrigin,
   inEmptyDirectory: (create: () => Promise<void>) => Promise<void>,
 ): Promise<void> {
   const { id, system, options, log } = server;
   const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
   const clusterId = system.randomId();
-  const identity: Identity = {
+  const identity: ServerIdentity = {
     clusterId,
     serverId: id,
     members: [{ id, address, voter: true }],
@@ -40,14 +40,18 @@ export async function foundAlone(
   await using backup =
     backupPath === null ? null : await openBackup(server, archive ?? backupPath, bump, options.stop);
   await inEmptyDirectory(async () => {
-    await markFiles(server, {
+    await writeMembershipMark(server, {
       clusterId,
       id,
       standing: "pending",
       replaces,
       ...(order && { order: orderText(order) }),
     });
-    await createOrLeaveNothing(server, identity, backup === null ? {} : restoredBeginning(backup, identity));
+    await createOrLeaveNothing(
+      server,
+      identity,
+      backup === null ? {} : restoredInitialState(backup, identity),
+    );
   });
   if (backupPath !== null && backup !== null) logRestored(server, backupPath, backup, bump);
   else if (order !== null) log.warn("began an empty cluster, as ordered", { replaces });
@@ -58,7 +62,7 @@ export async function foundAlone(
  * outcome is unknown.
  */
 export async function recordCluster(
-  server: NewServer & ServerProcess,
+  server: NewServer & MemberProcess,
   intent: AutomaticIntent,
   facts: Facts,
 ): Promise<void> {
@@ -69,6 +73,6 @@ export async function recordCluster(
   const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
   if (record?.clusterId !== clusterId && !(await platform.swap(record, { clusterId, replaced })))
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
-  await markFiles(server, { clusterId, id, standing: "new" });
+  await writeMembershipMark(server, { clusterId, id, standing: "new" });
   server.log.info("recorded the new cluster", { clusterId });
 }

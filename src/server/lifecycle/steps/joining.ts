@@ -17,7 +17,7 @@
  * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../../engine/kv/cluster-version.ts";
+import { reportedVersion, SUPPORTED_VERSION, tooOldError } from "../../../engine/kv/cluster-version.ts";
 import { pause } from "../../../base/clock.ts";
 import { memberOf, incarnationField } from "../../../engine/raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
@@ -26,12 +26,12 @@ import type { Authenticator } from "../../../auth/identity.ts";
 import { sharedIdentity } from "../../../engine/storage/storage.ts";
 import { RpcClient } from "../../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
-import { HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
-import { ofMeantCluster } from "../../../net/meant-cluster.ts";
+import { targetClusterStatuses } from "../../../net/meant-cluster.ts";
 import { fetchUsers } from "./first-users.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 
@@ -59,7 +59,7 @@ export async function join(
   knownId: string | null = null,
 ): Promise<void> {
   const { fs, stateDirectory, id } = server;
-  await holdingPort(server, async () => {
+  await whileHoldingPort(server, async () => {
     const { address, status, readIndex } = await findLeader(server, contacts, stop, knownId);
     const { clusterId, members, unstarted, term } = status;
     if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
@@ -106,7 +106,7 @@ async function askOnce(
   const running = statuses.filter(
     (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
   );
-  const meant = ofMeantCluster(running, contacts);
+  const meant = targetClusterStatuses(running, contacts);
   if (meant === null) return `the servers at ${contacts.join(", ")} belong to different clusters`;
   // Prefer contacts that know a leader: a removed server knows none, but may have a later term than the cluster.
   const [latest] = meant.toSorted(
@@ -114,7 +114,7 @@ async function askOnce(
   );
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;
-  const unsupported = tooOld(reportedVersion(latest.clusterVersion));
+  const unsupported = tooOldError(reportedVersion(latest.clusterVersion));
   if (unsupported !== null) throw refusal(id, unsupported.message);
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
@@ -156,7 +156,8 @@ export async function confirmLeader(
     return { address, status, readIndex };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    if (error.code === "permissionDenied") return `${leader} does not recognise this server: ${HOW_TO_SHARE}`;
+    if (error.code === "permissionDenied")
+      return `${leader} does not recognise this server: ${PEER_AUTH_HINT}`;
     return `${leader} does not respond`;
   } finally {
     client.close();

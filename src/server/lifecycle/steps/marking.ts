@@ -4,10 +4,10 @@ import { saveCommand } from "../../../health/command-text.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { LeftBehindError } from "../../../engine/storage/refusal.ts";
 import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
-import { type Place, markFiles } from "../facts/own-files.ts";
+import { type StateLocation, writeMembershipMark } from "../facts/own-files.ts";
 import { REFUSED_ORDER_FILE } from "../facts/read-local.ts";
-import { type Facts, type OwnFiles, filesOf, holdersAmong } from "../model/facts.ts";
-import { automaticOf } from "../model/intent.ts";
+import { type Facts, type OwnFiles, filesOf, replicasAmong } from "../model/facts.ts";
+import { asAutomaticIntent } from "../model/intent.ts";
 import type { Action } from "../model/step.ts";
 
 export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder" }>;
@@ -16,15 +16,18 @@ export type MarkStep = Extract<Action, { kind: "giveUp" | "fence" | "refuseOrder
  * Stores the step's result. After "fence", rejects with why the member stops. A lost race for the cluster record shows
  * only at its next read.
  */
-export async function saveMark(place: Place, step: MarkStep, facts: Facts): Promise<void> {
+export async function saveMark(place: StateLocation, step: MarkStep, facts: Facts): Promise<void> {
   const { fs, stateDirectory } = place;
   const { clusterId, id } = filesOf(facts);
   if (step.kind === "giveUp") {
-    const contacts = holdersAmong(facts.survey?.peers ?? []).map(({ address }) => address);
-    await markFiles(place, { clusterId, id, standing: step.standing, contacts }).catch(nullIfExpected);
+    const contacts = replicasAmong(facts.survey?.peers ?? []).map(({ address }) => address);
+    await writeMembershipMark(place, { clusterId, id, standing: step.standing, contacts }).catch(
+      nullIfExpected,
+    );
   } else if (step.kind === "refuseOrder") {
     const record = facts.survey?.view?.record;
-    if (record) await automaticOf(facts.intent).platform?.swap(record, { ...record, refused: step.text });
+    if (record)
+      await asAutomaticIntent(facts.intent).platform?.swap(record, { ...record, refused: step.text });
     else await replaceFile(fs, `${stateDirectory}/${REFUSED_ORDER_FILE}`, Buffer.from(step.text));
   } else {
     const { directory } = serverFiles(stateDirectory, id);

@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { connectionLog } from "../../../base/observability/connection-log.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../../net/wire/definition.ts";
-import { Guard, NO_USERS, type Authority } from "../../../auth/guard.ts";
+import { AuthGuard, NO_USERS, type Authority } from "../../../auth/guard.ts";
 import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
 import type { TlsPorts } from "../../../net/tls.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
@@ -15,7 +15,7 @@ import { NO_LEADER } from "../../../health/problems.ts";
 import { gauge } from "../../../base/observability/metrics.ts";
 import type { ClientPort, Listening, ServerOptions } from "../../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../../engine/kv/cluster-version.ts";
-import { OpenPorts, type OpenPort } from "../../open-ports.ts";
+import { OpenPorts, type ListeningPort } from "../../open-ports.ts";
 import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
 import type { System } from "../../system.ts";
 import { clientPortGuard, guardRules, type PortPolicy } from "../../port-guard.ts";
@@ -64,7 +64,7 @@ export interface NewServer extends TlsPorts {
  * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
  * Afterwards the ports stay open, without the `handlers` (open-ports.ts).
  */
-export async function holdingPort<T>(
+export async function whileHoldingPort<T>(
   newServer: NewServer,
   create: () => Promise<T>,
   handlers: PeerHandlers = {},
@@ -85,7 +85,7 @@ export async function holdingPort<T>(
   }
 }
 
-/** Opens the ports unless they are open, and answers on them as `holdingPort` does, until another server takes them over. */
+/** Opens the ports unless they are open, and answers on them as `whileHoldingPort` does, until another server takes them over. */
 export async function serveWaiting(
   newServer: NewServer,
   ports: OpenPorts,
@@ -100,13 +100,13 @@ export async function serveWaiting(
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
   const retriedPaths = [...pathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
-  const guard = new Guard({
+  const guard = new AuthGuard({
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
     authority: () => newServer.authority ?? NO_USERS,
     onRefused: connectionLog(log, "call refused", null),
   });
-  const newRpcServer = (open: OpenPort, at: ClientPort): RpcServer => {
+  const newRpcServer = (open: ListeningPort, at: ClientPort): RpcServer => {
     const server: RpcServer = open.newServer({
       tls: at.tls,
       ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),

@@ -6,9 +6,9 @@ import { majority } from "../../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { MIN_VOTERS } from "../../../health/advice.ts";
 
-const LOOK_MS = 1000;
+const POLL_MS = 1000;
 /** How long a follower must be stuck first, because a checkpoint or garbage collection may still free space. */
-const PATIENCE_MS = 10_000;
+const STUCK_TIMEOUT_MS = 10_000;
 /**
  * A member that has started empty waits this long before it discards its files again, because each time costs a
  * snapshot transfer.
@@ -30,7 +30,7 @@ export type OtherVoter = Pick<
   | "firstLogIndex"
 >;
 
-export interface Follower {
+export interface FullDiskFollower {
   readonly clock: Clock;
   readonly diskSpace: Pick<DiskSpace, "isFull" | "hasRefusedSnapshot">;
   readonly hasBegunEmpty: boolean;
@@ -48,16 +48,19 @@ export interface Follower {
 }
 
 /** Resolves to true when the member should give up its files, and to false after `stop`. */
-export async function untilOutgrown(follower: Follower, stop: AbortSignal): Promise<boolean> {
+export async function waitUntilSnapshotCannotFit(
+  follower: FullDiskFollower,
+  stop: AbortSignal,
+): Promise<boolean> {
   const { clock, diskSpace } = follower;
   const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? REPEAT_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
-  for (; !stop.aborted; await nextPoll(clock, LOOK_MS)) {
+  for (; !stop.aborted; await nextPoll(clock, POLL_MS)) {
     const index = follower.appliedIndex();
     if (!diskSpace.isFull && !diskSpace.hasRefusedSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
-    if (clock.nowMs() < stuck.sinceMs + PATIENCE_MS) continue;
+    if (clock.nowMs() < stuck.sinceMs + STUCK_TIMEOUT_MS) continue;
     const others = await follower.askOtherVoters();
     // Take the snapshot's size from the leader's status: it keeps its log for a follower with a full disk, so it may
     // never offer the snapshot.

@@ -24,11 +24,11 @@ import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.t
 import {
   correctStateFile,
   findDamage,
-  type Damage,
+  type StorageDamage,
   RetiredFilesError,
 } from "../../../engine/storage/rebuild/damage.ts";
 import { keepDamagedFile, readDamagedFile } from "../../../engine/storage/rebuild/damaged-files.ts";
-import { emptyFiles, rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
+import { resetFilesForRejoin, rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
 import {
   readRecoverableState,
   type RecoverableState,
@@ -38,8 +38,8 @@ import { listServers, type ServerFiles } from "../../../engine/storage/server-fi
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
 import { freeDiskBytes } from "../../disk-sizes.ts";
-import type { ServerProcess } from "../../options.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import type { MemberProcess } from "../../options.ts";
+import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
 import { cutLostEnd, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
 import { DuplicateError } from "../../membership/own-address.ts";
@@ -47,28 +47,28 @@ import { mayNeedLogin } from "./saved-users.ts";
 import { PeerHint } from "../../peer-hint.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
+import type { RecoveryCandidate } from "../../../engine/storage/copies/assembly.ts";
 import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copied-member.ts";
 import { damagedAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { callRoll } from "./roll-call.ts";
+import { pollTerms } from "./roll-call.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /** The search for a leader is short, because there may be none until the next attempt has rebuilt this member. */
 const FIND_LEADER_MS = 2000;
-const RETIRED =
+const RETIRED_MESSAGE =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
-const WAITING =
+const DAMAGED_MESSAGE =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
 /** The advice for members with --auto-join, which ignore --force-new-cluster and need a recovery order. */
-const BY_ORDER = "run the command that the members log when they have no leader";
+const RECOVERY_ORDER_ADVICE = "run the command that the members log when they have no leader";
 
 export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
-  readonly process: ServerProcess;
+  readonly process: MemberProcess;
   /** Called after each attempt that the other members could not complete. */
   readonly onWaiting?: () => void;
 }
@@ -95,14 +95,18 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
   const lock = await takeLock(fs, files, id);
   try {
     const damaged = await readDamagedFile(fs, damage.path);
-    let left: Damage | null = damage;
+    let left: StorageDamage | null = damage;
     // Skip `cutLostEnd` for a copy: its end mark may name entries that no member has, so it would abstain for ever.
     const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
     for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null) await rebuildFromOthers(server, left);
-    const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
-    const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
+    const maxCopyBytes =
+      ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
+    const kept = await keepDamagedFile(fs, files, {
+      ...damaged,
+      bytes: damaged.bytes.subarray(0, maxCopyBytes),
+    });
     // Mention the saved copy only if it is of the damaged file. For a missing file, the state file was saved instead.
     const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
     const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
@@ -121,7 +125,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
 }
 
 /** Retries until peers have supplied the data. Rejects with `damage.error` if no peer is known. */
-async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise<void> {
+async function rebuildFromOthers(server: DamagedServer, damage: StorageDamage): Promise<void> {
   const { fs, files, id, process } = server;
   const isRetired = damage.error instanceof RetiredFilesError;
   const fault = isRetired ? "retired" : "damaged";
@@ -137,15 +141,15 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   const advice =
     process.options.intent.kind === "manual"
       ? damagedAdvice(files.stateDir, files.stateFile)
-      : `If their files are lost for good, ${BY_ORDER}. ${salvageAdvice(files.stateFile)}`;
-  const message = isRetired ? RETIRED : `${WAITING} ${advice}`;
+      : `If their files are lost for good, ${RECOVERY_ORDER_ADVICE}. ${salvageAdvice(files.stateFile)}`;
+  const message = isRetired ? RETIRED_MESSAGE : `${DAMAGED_MESSAGE} ${advice}`;
   let reason = "";
   let copy = isRetired ? null : await pendingCopy(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
       const unanswered = copy === null ? "" : await attemptCopy(server, copy);
       if (unanswered === null) return;
-      const failure = await attempt(server, recoverable, clusterId, contacts, isRetired);
+      const failure = await attemptRebuild(server, recoverable, clusterId, contacts, isRetired);
       if (failure === null) return;
       if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
       const obstacle = unanswered || failure;
@@ -163,7 +167,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       copy = await pendingCopy(server);
     }
   };
-  await holdingPort(
+  await whileHoldingPort(
     { ...server, authority },
     keepTrying,
     {
@@ -175,7 +179,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
 }
 
 /** Tries once to rebuild from peers or to rejoin. Resolves to null on success, or else to what the member waits for. */
-async function attempt(
+async function attemptRebuild(
   server: DamagedServer,
   recoverable: RecoverableState,
   clusterId: string,
@@ -199,10 +203,10 @@ async function attempt(
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
     if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(server, latest);
-    const isVouchedFor = voters.length <= 2 && running.some((other) => vouchesFor(id, other));
+    const hasIntactPeer = voters.length <= 2 && running.some((other) => hasAllCommittedEntries(id, other));
     if (
       !isRetired &&
-      isVouchedFor &&
+      hasIntactPeer &&
       (await cutLostEnd(fs, files, true)) &&
       (await findDamage(fs, files, id)) === null
     )
@@ -213,7 +217,12 @@ async function attempt(
       isRetired ? undefined : FIND_LEADER_MS,
     );
     const { formerClusters } = recoverable.state?.identity ?? {};
-    await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+    await resetFilesForRejoin(
+      fs,
+      files,
+      { ...identity, ...(formerClusters ? { formerClusters } : {}) },
+      hardState,
+    );
     return null;
   } catch (error) {
     if (error instanceof RaftKvError && error.code !== "io" && !(error instanceof DuplicateError))
@@ -223,10 +232,10 @@ async function attempt(
 }
 
 /** Tries once to start from copied files. Resolves to null on success, or else to what the member waits for. */
-async function attemptCopy(server: DamagedServer, copy: Assembly): Promise<string | null> {
-  const roll = await callRoll(server, copy.state.identity.clusterId, copy.configuration);
-  if (await adoptCopy(server, copy, roll)) return null;
-  const silent = roll.absent.map(
+async function attemptCopy(server: DamagedServer, copy: RecoveryCandidate): Promise<string | null> {
+  const poll = await pollTerms(server, copy.state.identity.clusterId, copy.configuration);
+  if (await adoptCopy(server, copy, poll)) return null;
+  const silent = poll.absent.map(
     (member) => `server ${member.id} does not respond at ${server.addresses.reached(member)}`,
   );
   return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
@@ -243,7 +252,7 @@ async function attemptLostState(
 ): Promise<boolean> {
   const { fs, files, id, process } = server;
   if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
-  const { absent, hasLeader, highestTerm } = await callRoll(server, clusterId, configuration);
+  const { absent, hasLeader, highestTerm } = await pollTerms(server, clusterId, configuration);
   if (absent.length > 0 || hasLeader) return false;
   if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
   const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
@@ -253,7 +262,7 @@ async function attemptLostState(
 }
 
 /** Returns whether `other` has every committed entry, because it is part of every majority. */
-function vouchesFor(id: MemberId, other: ServerStatus): boolean {
+function hasAllCommittedEntries(id: MemberId, other: ServerStatus): boolean {
   const voters = other.members.filter((member) => member.voter && member.id !== id);
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }
@@ -263,7 +272,7 @@ function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): str
     "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
-    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.intent.kind === "manual" ? byFlags : BY_ORDER}`
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.intent.kind === "manual" ? byFlags : RECOVERY_ORDER_ADVICE}`
   );
 }
 
@@ -287,6 +296,6 @@ function falseIfDiskFull(error: unknown): false {
   throw error;
 }
 
-function causeOf({ error }: Damage): string {
+function causeOf({ error }: StorageDamage): string {
   return withoutAdvice(error.message);
 }

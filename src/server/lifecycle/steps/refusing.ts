@@ -4,23 +4,23 @@ import { RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
 import { requireServer } from "../../../engine/storage/recovery/server-recovery.ts";
-import { LeftBehindError, unusable } from "../../../engine/storage/refusal.ts";
+import { LeftBehindError, unusableFileError } from "../../../engine/storage/refusal.ts";
 import { OTHER_HISTORY_MARK, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { DuplicateError } from "../../membership/own-address.ts";
-import type { ServerProcess } from "../../options.ts";
+import type { MemberProcess } from "../../options.ts";
 import { ForceMark } from "../facts/force-mark.ts";
-import type { Place } from "../facts/own-files.ts";
+import type { StateLocation } from "../facts/own-files.ts";
 import { readText } from "../facts/read-local.ts";
 import type { Facts, OwnFiles } from "../model/facts.ts";
 import { type ManualIntent, RESUME_ONLY } from "../model/intent.ts";
 import type { RefuseStep } from "../model/step.ts";
-import { askSituation, noFilesAdvice } from "../next-step.ts";
+import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";
 import { secondClusterError } from "./marking.ts";
 import type { NewServer } from "./new-server.ts";
 
 export async function refuseStart(
-  server: NewServer & ServerProcess,
+  server: NewServer & MemberProcess,
   { why, listedId = 0 }: RefuseStep,
   facts: Facts,
 ): Promise<never> {
@@ -35,7 +35,7 @@ export async function refuseStart(
       await requireServer(fs, files, id);
       break;
     case "forceRefused":
-      await new ForceMark(fs, stateDirectory, id).repeatRefusal();
+      await new ForceMark(fs, stateDirectory, id).throwIfRefusedBefore();
       break;
     case "invalidFlags":
       assert(creation?.kind === "invalid", "the flags are invalid");
@@ -49,7 +49,7 @@ export async function refuseStart(
           : 'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags',
       );
     case "hasRunBefore": {
-      const advice = noFilesAdvice(await askSituation(server, options.contacts, listedId), listedId);
+      const advice = noFilesAdvice(await surveyRunningCluster(server, options.contacts, listedId), listedId);
       throw cannotJoin(`it has run before, but has no files. ${advice}`);
     }
     case "otherId":
@@ -78,7 +78,7 @@ export class OtherIdError extends Error {}
  * every time. Rejects with RaftKvError "failedPrecondition" if they name another cluster.
  */
 export async function reviewFlags(
-  { fs, stateDirectory, log }: Place & { readonly log: Logger },
+  { fs, stateDirectory, log }: StateLocation & { readonly log: Logger },
   { creation, force }: ManualIntent,
   { id, clusterId, formerClusters, lastForce }: OwnFiles,
 ): Promise<void> {
@@ -91,7 +91,7 @@ export async function reviewFlags(
   if (creation?.kind === "rejoin") {
     if (clusterId !== "" && ![clusterId, ...formerClusters].includes(creation.clusterId)) {
       const how = "check --state-dir and --cluster-id, or remove --rejoin to start that cluster's server";
-      throw unusable(
+      throw unusableFileError(
         files.stateFile,
         `belongs to cluster ${clusterId}, not to ${creation.clusterId}: ${how}`,
       );

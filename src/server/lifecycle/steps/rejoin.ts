@@ -20,16 +20,16 @@
  */
 import { answersOf, askAll } from "../../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
-import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { reportedVersion, tooOldError, INCARNATIONS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../../engine/raft/entry.ts";
 import { hardStateOfIncarnation } from "../../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../../engine/storage/storage.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
-import { probe, callOnce } from "../../../net/probe.ts";
+import { probe, callMemberOnce } from "../../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
-import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import { pause } from "../../../base/clock.ts";
@@ -82,7 +82,7 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
   };
   // Answer FetchValues meanwhile: a leader with a damaged value may send no checkpoint and commit nothing until every
   // member has answered.
-  await holdingPort(server, create, {
+  await whileHoldingPort(server, create, {
     FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
   });
 }
@@ -104,7 +104,7 @@ export async function planRejoin(
   for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
-    const unsupported = tooOld(version);
+    const unsupported = tooOldError(version);
     if (unsupported !== null) throw refusal(id, unsupported.message);
     if (voters.length > 0 && version < INCARNATIONS_VERSION) {
       if (absent.length > 0) throw refusal(id, `${absent.join("; ")}; all other members must be running`);
@@ -157,7 +157,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
   await fetchSecret(server, address);
   await fetchUsers(server, clusterId, address);
   try {
-    const { index, term, members } = await callOnce(
+    const { index, term, members } = await callMemberOnce(
       authenticator.asServer,
       address,
       "Reincarnate",
@@ -189,7 +189,7 @@ async function planByTerm(
   const plan = rejoinByTerm(id, voters);
   if (typeof plan === "string") throw refusal(id, plan);
   const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-  const members = latest.members.map((member) => ({ ...member, address: addresses.written(member) }));
+  const members = latest.members.map((member) => ({ ...member, address: addresses.storedAddress(member) }));
   checkVoters(id, members, named);
   for (const { address } of voters) await fetchSecret(server, address);
   await fetchUsers(server, clusterId, latest.address);
@@ -199,7 +199,7 @@ async function planByTerm(
     voters.find(({ role }) => (role === "leader") === leads),
   );
   if (leader !== undefined && successor !== undefined)
-    await callOnce(
+    await callMemberOnce(
       authenticator.asServer,
       leader.address,
       "TransferLeadership",

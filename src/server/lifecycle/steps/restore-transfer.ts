@@ -89,7 +89,7 @@ export class RestoreReceiver {
 
   /** Accepts only the backup for this order from now on, and deletes any other. */
   expect(order: string): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#enqueue(async () => {
       if (order !== this.#order) this.#transfer = null;
       this.#order = order;
       if (this.#transfer === null && this.#fs.exists(this.path))
@@ -104,7 +104,7 @@ export class RestoreReceiver {
 
   /** Stores one chunk of the backup. Rejects with RaftKvError if it is unexpected or out of sequence. */
   receive({ order, transferId, offset, data, isComplete }: RestoreArgs): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#enqueue(async () => {
       if (this.#order === "" || order !== this.#order || this.isComplete)
         throw new RaftKvError("failedPrecondition", `this member needs no backup for the order ${order}`);
       if (offset === 0) {
@@ -121,7 +121,7 @@ export class RestoreReceiver {
     });
   }
 
-  #inTurn(step: () => Promise<void>): Promise<void> {
+  #enqueue(step: () => Promise<void>): Promise<void> {
     const result = this.#lastStep.then(step);
     this.#lastStep = result.catch(() => {});
     return result;

@@ -1,5 +1,5 @@
 /** Reads the backup with which a member bootstraps its cluster. */
-import { timeText } from "../../../backup/archive/coverage-text.ts";
+import { isoTimeText } from "../../../backup/archive/coverage-text.ts";
 import {
   openArchiveSource,
   openSnapshotSource,
@@ -8,8 +8,8 @@ import {
 } from "../../../backup/restore-source.ts";
 import { stoppingError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
-import { orClose } from "../../../engine/storage/fs/file-system.ts";
-import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
+import { closeOnError } from "../../../engine/storage/fs/file-system.ts";
+import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { systemClock } from "../../system.ts";
 import { loggedProgress } from "./import-progress.ts";
 import type { NewServer } from "./new-server.ts";
@@ -43,7 +43,7 @@ export async function openBackup(
   };
   await remove();
   await fs.makeDirectory(directory);
-  const backup = await orClose({ close: remove }, () =>
+  const backup = await closeOnError({ close: remove }, () =>
     openArchiveSource(source, bump, { directory, movesSegments: true, onProgress }),
   );
   for (const warning of backup.warnings) log.warn(warning);
@@ -66,7 +66,7 @@ export function logRestored(
   const { size: keys, revision } = state.store;
   const origin = archived && {
     fromCluster: archived.clusterId,
-    at: archived.timeMs === 0 ? null : timeText(archived.timeMs),
+    at: archived.timeMs === 0 ? null : isoTimeText(archived.timeMs),
   };
   log.info("restored a backup", { path, keys, revision, ...origin });
   journal?.keep({
@@ -74,7 +74,7 @@ export function logRestored(
     member: id,
     text: `restored a backup, and began at revision ${revision}`,
   });
-  if (bump === 0) log.warn(UNBUMPED_RISK);
+  if (bump === 0) log.warn(REVISION_ROLLBACK_WARNING);
 }
 
 /**

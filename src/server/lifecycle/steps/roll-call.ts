@@ -24,13 +24,13 @@ import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/
 import type { NewServer } from "./new-server.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
 import { type SurveyAnswer, takeSurvey } from "../facts/survey.ts";
-import { holdersAmong } from "../model/facts.ts";
+import { replicasAmong } from "../model/facts.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 /** The uptime after which a voter counts as running. Before that, the unreachable voters may just be starting with it. */
 const STARTING_MS = 1000;
 
-export interface RollCall {
+export interface TermPoll {
   /** The other voters that have not answered. */
   readonly absent: Configuration;
   readonly hasLeader: boolean;
@@ -41,27 +41,27 @@ export interface RollCall {
   readonly majorityBound: SnapshotPosition | null;
 }
 
-interface Answer extends Pick<RollCall, "bound"> {
+interface Answer extends Pick<TermPoll, "bound"> {
   readonly term: Term;
   /** The voter's status; null if it is not serving either. */
   readonly status: ServerStatus | null;
 }
 
 /** Asks the voters in `configuration`, and all voters that those name. */
-export async function callRoll(
+export async function pollTerms(
   server: NewServer,
   clusterId: string,
   configuration: Configuration,
-): Promise<RollCall> {
+): Promise<TermPoll> {
   const query = { members: configuration, clusterId, ownId: server.id, timeoutMs: ANSWER_TIMEOUT_MS };
   const peers = await takeSurvey(server, { ...query, asks: "votes" });
-  const listed = holdersAmong(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
+  const listed = replicasAmong(peers).flatMap((peer) => (peer.clusterId === clusterId ? peer.members : []));
   const others = [...listed, ...configuration].filter(({ id, voter }) => voter && id !== server.id);
   const voters = [...new Map(others.map((member) => [member.id, member])).values()];
   const answers = voters.flatMap(({ id }) => answerOf(peers, clusterId, id) ?? []);
   const absent = voters.filter(({ id }) => answerOf(peers, clusterId, id) === null);
   const bounds = answers.flatMap(({ bound }) => bound ?? []);
-  const latest = bounds.reduce(later, ORIGIN);
+  const latest = bounds.reduce(laterPosition, ORIGIN);
   const voting = answers.filter(({ status, bound }) => isVoting(status) && bound !== null);
   return {
     absent: absent.toSorted((a, b) => a.id - b.id),
@@ -85,13 +85,13 @@ function answerOf(peers: readonly SurveyAnswer[], clusterId: string, id: MemberI
       : { index: status.lastLogIndex, term: status.lastLogTerm };
   const { currentTerm, hasLostEnd, abstainsUntil } = peer.saved.state.hardState;
   const lost = hasLostEnd === true ? abstainsUntil : null;
-  return { term: currentTerm, status, bound: last && later(last, lost ?? ORIGIN) };
+  return { term: currentTerm, status, bound: last && laterPosition(last, lost ?? ORIGIN) };
 }
 
 function isVoting(status: ServerStatus | null): boolean {
   return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= STARTING_MS;
 }
 
-function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+function laterPosition(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
   return endsBefore(a, b) ? b : a;
 }

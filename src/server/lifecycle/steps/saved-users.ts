@@ -4,12 +4,12 @@
  */
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import { answersOf, askAll } from "../../../base/ask-all.ts";
-import { isDamage, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
-import type { Recovered } from "../../../engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../engine/storage/storage.ts";
 import { latestUsers, savedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
-import type { ServerProcess } from "../../options.ts";
+import type { MemberProcess } from "../../options.ts";
 import { decodeUsers } from "./first-users.ts";
 import { latestConfiguration } from "../../../engine/storage/recovery/server-recovery.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
@@ -19,9 +19,9 @@ import type { NewServer } from "./new-server.ts";
 
 /** Resolves to the users at startup, and rewrites a damaged users file. Rejects with RaftKvError if that is not safe. */
 export async function usersAtStart(
-  server: ServerProcess,
+  server: MemberProcess,
   fs: FileSystem,
-  recovered: Recovered,
+  recovered: RecoveredStorage,
 ): Promise<AuthState> {
   const { stateDirectory } = server.options;
   const { identity } = recovered;
@@ -32,7 +32,7 @@ export async function usersAtStart(
   try {
     return await read();
   } catch (error) {
-    if (!isDamage(error)) throw error;
+    if (!isCorruptionError(error)) throw error;
     const auth = (await usersOfOthers(server, recovered)) ?? usersBeforeReplay(recovered);
     if (auth === null) throw error;
     await saveUsers(fs, stateDirectory, identity, auth);
@@ -44,8 +44,8 @@ export async function usersAtStart(
 
 /** Fetches the latest users from the other members. Resolves to null if none returns them. */
 async function usersOfOthers(
-  { authenticator, addresses }: ServerProcess,
-  recovered: Recovered,
+  { authenticator, addresses }: MemberProcess,
+  recovered: RecoveredStorage,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
   const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.reached(member)));
@@ -58,7 +58,7 @@ async function usersOfOthers(
 }
 
 /** Returns the snapshot's users if every later change to them is replayed before the ports open; otherwise null. */
-function usersBeforeReplay({ hardState, snapshot, log, committed }: Recovered): AuthState | null {
+function usersBeforeReplay({ hardState, snapshot, log, committed }: RecoveredStorage): AuthState | null {
   const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
   const isUncertain =
     hardState.abstainsUntil !== null ||

@@ -8,29 +8,29 @@ import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
 import { NeedsRebuildError } from "../../../engine/storage/rebuild/damage.ts";
-import { emptyFiles } from "../../../engine/storage/rebuild/rebuild.ts";
+import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts";
 import { isValueFile, serverFiles } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { probeAll } from "../../../net/probe.ts";
 import { emptyDiskBytes, freeDiskBytes } from "../../disk-sizes.ts";
 import type { MemberFiles } from "../../files.ts";
-import type { ServerProcess } from "../../options.ts";
-import { holdingPort } from "./new-server.ts";
-import { untilOutgrown, type Follower } from "./outgrown-disk.ts";
+import type { MemberProcess } from "../../options.ts";
+import { whileHoldingPort } from "./new-server.ts";
+import { waitUntilSnapshotCannotFit, type FullDiskFollower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
 import { isLeaderIntact } from "../../set-aside-keeper.ts";
 import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
-const NO_ROOM = "the leader's snapshot does not fit beside the files of this member";
+const NO_SPACE_MESSAGE = "the leader's snapshot does not fit beside the files of this member";
 
 /**
  * Watches for a snapshot that does not fit, until `stop`. If there is one, calls `halt`, discards the files, and rejects with
  * NeedsRebuildError to restart.
  */
-export async function startOverIfOutgrown(
-  process: ServerProcess,
+export async function rejoinIfSnapshotCannotFit(
+  process: MemberProcess,
   member: MemberFiles,
   node: Node,
   stop: AbortSignal,
@@ -38,10 +38,10 @@ export async function startOverIfOutgrown(
 ): Promise<void> {
   const { options, log, system } = process;
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
-  const proven = new Set<string>();
-  const follower: Follower = {
+  const verifiedSegments = new Set<string>();
+  const follower: FullDiskFollower = {
     isLeaderIntact: async () =>
-      (await isLeaderIntact(process, member, node, proven).catch(nullIfExpected)) === true,
+      (await isLeaderIntact(process, member, node, verifiedSegments).catch(nullIfExpected)) === true,
     clock: system.clock,
     diskSpace: member.diskSpace,
     hasBegunEmpty: node.status().abstains,
@@ -53,9 +53,9 @@ export async function startOverIfOutgrown(
       const others = voters().filter(({ id }) => id !== options.id);
       return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
     },
-    onObstacle: (reason) => log.error(`${NO_ROOM}, and it keeps them`, { reason }),
+    onObstacle: (reason) => log.error(`${NO_SPACE_MESSAGE}, and it keeps them`, { reason }),
   };
-  if (!(await untilOutgrown(follower, stop))) return;
+  if (!(await waitUntilSnapshotCannotFit(follower, stop))) return;
   const members = voters();
   const outcome = await halt()
     .then(() => giveUpFiles(process, member, members))
@@ -63,11 +63,11 @@ export async function startOverIfOutgrown(
       () => "it has given them up, and rejoins",
       (error: unknown) => `it could not give them up: ${describeError(error)}`,
     );
-  throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_ROOM}: starting again`);
+  throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_SPACE_MESSAGE}: starting again`);
 }
 
 async function giveUpFiles(
-  process: ServerProcess,
+  process: MemberProcess,
   { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
   members: Configuration,
 ): Promise<void> {
@@ -86,9 +86,14 @@ async function giveUpFiles(
   const authority = { ...NO_USERS, isEnabled: true };
   const lock = await takeLock(plainFs, files, id);
   try {
-    await holdingPort({ ...server, authority }, async () => {
+    await whileHoldingPort({ ...server, authority }, async () => {
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
-      await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+      await resetFilesForRejoin(
+        fs,
+        files,
+        { ...identity, ...(formerClusters ? { formerClusters } : {}) },
+        hardState,
+      );
       for (const aside of await listSetAside(fs, files))
         if (!kept.has(aside.stateDir)) await discardSetAside(fs, aside, "verifiedCopy");
     });

@@ -4,24 +4,24 @@ import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts
 import type { ObservedNode } from "./raft-invariants.ts";
 
 /** A configuration and the index of its entry; 0: servers were created with it. */
-export interface PlacedConfiguration {
+export interface IndexedConfiguration {
   readonly index: LogIndex;
   readonly configuration: Configuration;
 }
 
-const NO_CONFIGURATION: PlacedConfiguration = { index: 0, configuration: [] };
+const NO_CONFIGURATION: IndexedConfiguration = { index: 0, configuration: [] };
 
 /** The configurations in the log of one server. */
 interface ServerView {
   /** The configuration that the server was created with. Entries up to `index` do not change it. */
-  readonly initial: PlacedConfiguration;
+  readonly initial: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
-  changes: PlacedConfiguration[];
+  changes: IndexedConfiguration[];
   /** The last entry that was read. */
   scanned: SnapshotPosition;
   firstLogIndex: LogIndex;
   /** The result of `latestOf`, which is needed after every event of a leader; null after a scan. */
-  latest: PlacedConfiguration | null;
+  latest: IndexedConfiguration | null;
 }
 
 /**
@@ -30,10 +30,10 @@ interface ServerView {
  */
 export class Configurations {
   /** The committed configurations by ascending index, starting with the bootstrap configuration. */
-  readonly #committed: PlacedConfiguration[];
+  readonly #committed: IndexedConfiguration[];
   readonly #views = new Map<MemberId, ServerView>();
   /** Uncommitted configurations that a log has truncated. A crash brings them back until the truncation is durable. */
-  #truncated: PlacedConfiguration[] = [];
+  #truncated: IndexedConfiguration[] = [];
   #commitIndex: LogIndex = 0;
 
   constructor(initial: Configuration) {
@@ -58,7 +58,7 @@ export class Configurations {
   }
 
   /** Server `id` starts. It was created with the `initial` configuration. */
-  started(id: MemberId, initial: PlacedConfiguration): void {
+  started(id: MemberId, initial: IndexedConfiguration): void {
     this.#views.set(id, {
       initial,
       changes: [],
@@ -98,7 +98,7 @@ export class Configurations {
   }
 
   /** Returns the latest configuration in the log of server `id`, committed or not. The server must use it. */
-  latestOf(id: MemberId): PlacedConfiguration {
+  latestOf(id: MemberId): IndexedConfiguration {
     const view = this.#views.get(id);
     if (view === undefined) return NO_CONFIGURATION;
     return (view.latest ??= this.#latestBefore(id, Infinity));
@@ -116,11 +116,11 @@ export class Configurations {
   }
 
   /** Returns the configuration that server `id` used before its latest one. */
-  previousOf(id: MemberId): PlacedConfiguration {
+  previousOf(id: MemberId): IndexedConfiguration {
     return this.#latestBefore(id, this.latestOf(id).index);
   }
 
-  #latestBefore(id: MemberId, end: LogIndex): PlacedConfiguration {
+  #latestBefore(id: MemberId, end: LogIndex): IndexedConfiguration {
     const view = this.#views.get(id);
     if (view === undefined) return NO_CONFIGURATION;
     const { changes, firstLogIndex, initial } = view;

@@ -2,7 +2,7 @@
  * Checks the responses to membership changes. "done" means that the change is committed. Any other response except
  * "unknown" means that nothing was changed.
  */
-import type { ChangeOutcome } from "../../../engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../../engine/node/pending-proposals.ts";
 import {
   memberOf,
   votersOf,
@@ -22,7 +22,7 @@ interface ChangingServer {
   readonly id: MemberId;
   readonly node: {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
-    changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome>;
+    changeConfiguration(change: ConfigurationChange): Promise<ConfigurationChangeOutcome>;
   } | null;
   /** Counts a pending call. Returns a function that ends the count once the call is answered. */
   addPendingClient(call: "change"): () => void;
@@ -38,7 +38,7 @@ export class MembershipAnswers {
   }
 
   /** Asks a server for a change and checks its answer. Returns null if the server does not run. */
-  async ask(server: ChangingServer, change: ConfigurationChange): Promise<ChangeOutcome | null> {
+  async ask(server: ChangingServer, change: ConfigurationChange): Promise<ConfigurationChangeOutcome | null> {
     const { node } = server;
     if (node === null) return null;
     const before = node.status();
@@ -63,7 +63,7 @@ export class MembershipAnswers {
       return `${what}, but entry ${index} of term ${term} is not committed`;
     });
     const configuration = this.#configurations.committedAt(index);
-    check("Membership", isMade(change, configuration), () => {
+    check("Membership", isChangeApplied(change, configuration), () => {
       return `${what}, but the members are ${describeConfiguration(configuration)}`;
     });
   }
@@ -71,19 +71,19 @@ export class MembershipAnswers {
   /** Checks a refusal against the committed members, because AddMember treats the refusal "already a voter" as success. */
   #checkRefusal({ id }: ConfigurationChange, why: ChangeRefusal, commitIndex: LogIndex, what: string): void {
     const configuration = this.#configurations.committedAt(commitIndex);
-    check("Membership", isTrue(why, configuration, id), () => {
+    check("Membership", isRefusalJustified(why, configuration, id), () => {
       return `${what} (${why}), but the committed members are ${describeConfiguration(configuration)}`;
     });
   }
 }
 
-function isMade({ kind, id }: ConfigurationChange, configuration: Configuration): boolean {
+function isChangeApplied({ kind, id }: ConfigurationChange, configuration: Configuration): boolean {
   const member = memberOf(configuration, id);
   if (kind === "remove") return member === null;
   return member?.voter === (kind === "promote");
 }
 
-function isTrue(why: ChangeRefusal, configuration: Configuration, id: MemberId): boolean {
+function isRefusalJustified(why: ChangeRefusal, configuration: Configuration, id: MemberId): boolean {
   const member = memberOf(configuration, id);
   switch (why) {
     case "member":

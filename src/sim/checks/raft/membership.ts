@@ -52,10 +52,10 @@ export class MembershipRules {
     if (role !== "preCandidate" && role !== "candidate") return;
     const latest = this.#configurations.latestOf(id);
     const previous = this.#configurations.previousOf(id);
-    const mayStand =
+    const mayCampaign =
       isVoter(latest.configuration, id) ||
       (latest.index > commitIndex && isVoter(previous.configuration, id));
-    check("Membership", mayStand, () => {
+    check("Membership", mayCampaign, () => {
       return `server ${id} is a candidate and no voter of ${describeConfiguration(latest.configuration)}`;
     });
   }

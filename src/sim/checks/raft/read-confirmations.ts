@@ -11,7 +11,7 @@ import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
-import type { Asker } from "../../../engine/raft/reads.ts";
+import type { ReadRequester } from "../../../engine/raft/reads.ts";
 import { check } from "../violation.ts";
 
 export class ReadConfirmations {
@@ -42,11 +42,11 @@ export class ReadConfirmations {
    * A server answers a ReadIndex request. `sentBefore` is `sent` when the request arrived. `hasLed`: the server led then, or
    * leads now.
    */
-  confirming(
+  checkConfirmation(
     { id, configuration, currentTerm }: RaftStatus,
     sentBefore: number,
     hasLed: boolean,
-    asker?: Asker,
+    asker?: ReadRequester,
   ): void {
     check("Linearizable reads", hasLed, () => `server ${id} confirms a read index and does not lead`);
     const voters = votersOf(configuration);

@@ -12,9 +12,9 @@ import { check } from "../violation.ts";
 /** The longest election timeout, measured by a clock that runs 10 % slow. */
 export const ELECTION_TIMEOUT_US = 300_000 * 1.1;
 /** The slack added to each timeout: a few ticks of the server and a few turns of its event loop. */
-const REACTION_US = 200_000;
+const REACTION_SLACK_US = 200_000;
 /** The time allowed for an immediate reaction: a few turns of the event loop. */
-const TURNS_US = 1000;
+const IMMEDIATE_SLACK_US = 1000;
 
 /** A running server, as these checks see it. */
 export interface TimedServer {
@@ -27,7 +27,7 @@ export interface TimedServer {
   pendingWrites(untilUs: number): number;
 }
 
-interface Times {
+interface ServerTimestamps {
   resumedUs: number;
   /** When the server last had a reason not to start an election. */
   contactUs: number;
@@ -46,7 +46,7 @@ interface Times {
 export class Timeouts {
   readonly #timeline: Timeline;
   readonly #configurations: Configurations;
-  readonly #servers = new Map<MemberId, Times>();
+  readonly #servers = new Map<MemberId, ServerTimestamps>();
 
   constructor(timeline: Timeline, configurations: Configurations) {
     this.#timeline = timeline;
@@ -93,7 +93,7 @@ export class Timeouts {
   /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
   reachesMajority(id: MemberId, voters: readonly MemberId[]): boolean {
     const { resumedUs, respondedUs } = this.#timesOf(id);
-    const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_US;
+    const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_SLACK_US;
     // After a pause, a leader does not know yet how much time has passed.
     if (resumedUs > sinceUs) return true;
     const responding = voters.filter(
@@ -127,10 +127,10 @@ export class Timeouts {
   }
 
   /** Checks that a leader steps down when no majority has responded for two election timeouts (rule E8). */
-  #checkMajorityResponds(times: Times, { id, currentTerm: term }: RaftStatus): void {
+  #checkMajorityResponds(times: ServerTimestamps, { id, currentTerm: term }: RaftStatus): void {
     const { nowUs } = this.#timeline;
     if (times.leadership?.term !== term) times.leadership = { term, sinceUs: nowUs };
-    const allowedUs = 2 * ELECTION_TIMEOUT_US + REACTION_US;
+    const allowedUs = 2 * ELECTION_TIMEOUT_US + REACTION_SLACK_US;
     if (nowUs - Math.max(times.resumedUs, times.leadership.sinceUs) < allowedUs) return;
     const { configuration } = this.#configurations.latestOf(id);
     let voters = 0;
@@ -147,7 +147,7 @@ export class Timeouts {
   }
 
   /** Checks that a removed leader soon steps down (rule M4), and that a leadership transfer soon ends. */
-  #checkGivesUpLeadership(times: Times, status: RaftStatus): void {
+  #checkGivesUpLeadership(times: ServerTimestamps, status: RaftStatus): void {
     const { id, transferTo, currentTerm, commitIndex } = status;
     const { nowUs } = this.#timeline;
     const isRemoved = !isVoter(status) && this.#configurations.latestOf(id).index <= commitIndex;
@@ -157,49 +157,49 @@ export class Timeouts {
     times.removedSinceUs = isRemoved ? Math.max(times.removedSinceUs, leadsSinceUs) : nowUs;
     const sinceUs = Math.min(times.transferringSinceUs, times.removedSinceUs);
     const waitsUs = nowUs - Math.max(sinceUs, times.resumedUs, times.transferFailedUs);
-    check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + REACTION_US, () => {
+    check("Leadership transfer", waitsUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US, () => {
       const why = isRemoved ? "was removed" : `transfers leadership to server ${transferTo}`;
       return `server ${id} ${why}, and still leads term ${currentTerm} after ${waitsUs / 1e3} ms`;
     });
   }
 
   /** Checks that a deposed leader answers all calls that it accepted as leader (rule C5). */
-  #checkAnswersClients(times: Times, server: TimedServer): void {
+  #checkAnswersClients(times: ServerTimestamps, server: TimedServer): void {
     const { nowUs } = this.#timeline;
     times.lostLeadershipUs ??= nowUs;
     const pending = server.pendingClients(times.lostLeadershipUs);
     const sinceUs = nowUs - Math.max(times.lostLeadershipUs, times.resumedUs);
-    check("Pending requests are answered", pending === 0 || sinceUs < TURNS_US, () => {
+    check("Pending requests are answered", pending === 0 || sinceUs < IMMEDIATE_SLACK_US, () => {
       return `${pending} clients wait for server ${server.id}, which has not led for ${sinceUs / 1e3} ms`;
     });
   }
 
   /** Checks that a server with a full disk answers all pending writes, because space may never become free (rule P6). */
-  #checkAnswersWrites(times: Times, server: TimedServer): void {
+  #checkAnswersWrites(times: ServerTimestamps, server: TimedServer): void {
     const { nowUs } = this.#timeline;
     times.fullSinceUs ??= nowUs;
     const clients = server.pendingClients(0);
-    const isNew = nowUs - Math.max(times.fullSinceUs, times.resumedUs) < TURNS_US;
-    const servers = isNew ? 0 : server.pendingWrites(nowUs - TURNS_US);
+    const isNew = nowUs - Math.max(times.fullSinceUs, times.resumedUs) < IMMEDIATE_SLACK_US;
+    const servers = isNew ? 0 : server.pendingWrites(nowUs - IMMEDIATE_SLACK_US);
     check("Pending requests are answered", clients + servers === 0, () => {
       return `${clients} clients and ${servers} requests of other servers wait for a write at server ${server.id}, whose disk is full`;
     });
   }
 
   /** Checks that a voter campaigns if it hears from no leader and grants no vote (rule E4). */
-  #checkStartsElection({ contactUs }: Times, { id }: TimedServer): void {
+  #checkStartsElection({ contactUs }: ServerTimestamps, { id }: TimedServer): void {
     const silentUs = this.#timeline.nowUs - contactUs;
     check(
       "Follower without a leader starts an election",
-      silentUs < ELECTION_TIMEOUT_US + REACTION_US,
+      silentUs < ELECTION_TIMEOUT_US + REACTION_SLACK_US,
       () => `server ${id} has heard from no leader for ${silentUs / 1e3} ms and starts no election`,
     );
   }
 
-  #timesOf(id: MemberId): Times {
+  #timesOf(id: MemberId): ServerTimestamps {
     const known = this.#servers.get(id);
     if (known !== undefined) return known;
-    const times: Times = {
+    const times: ServerTimestamps = {
       resumedUs: 0,
       contactUs: 0,
       transferFailedUs: 0,

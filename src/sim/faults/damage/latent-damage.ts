@@ -5,7 +5,7 @@ import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed to find damage: a scrub pass that has just missed it, the pause, and the next pass. */
 const SCRUB_US = 30_000_000;
-const LOOK_EVERY_US = 1_000_000;
+const POLL_INTERVAL_US = 1_000_000;
 
 /** Checks that a running server finds damage to its segments, although no client reads them (rule G7). */
 export function awaitLatentDamage(healed: HealedCluster): void {
@@ -22,7 +22,7 @@ export function awaitLatentDamage(healed: HealedCluster): void {
       memberOf(healed.configuration, id) === null;
     while (isUnaware() && !isStranded() && !areFilesValid(disk, id)) {
       check("Damage is found", timeline.nowUs < endUs, () => `server ${id} runs on with a damaged segment`);
-      healed.runUntil(LOOK_EVERY_US, () => !isUnaware());
+      healed.runUntil(POLL_INTERVAL_US, () => !isUnaware());
     }
     // Restart the server, which discards any damaged data after its checkpoint. A later checkpoint would include that
     // data.

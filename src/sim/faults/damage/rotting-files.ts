@@ -1,5 +1,5 @@
 import { basename } from "node:path";
-import { withoutPadding } from "../../../engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../../engine/storage/log/log-file.ts";
 import { isLogFile, serverFiles } from "../../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { check } from "../../checks/violation.ts";
@@ -10,8 +10,8 @@ import { areFilesValid, runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** The time allowed for a repair: the pause between two scrub passes, a pass, and a checkpoint. */
-const MEND_US = 20_000_000;
-const LOOK_EVERY_US = 2_000_000;
+const REPAIR_TIMEOUT_US = 20_000_000;
+const POLL_INTERVAL_US = 2_000_000;
 
 /** Flips a bit in a file of every member. Each must rewrite the file from memory, without exiting or abstaining (rule P13). */
 export function rotFiles(healed: HealedCluster): void {
@@ -21,7 +21,7 @@ export function rotFiles(healed: HealedCluster): void {
   for (const { server } of members) flipBitInUse(healed, server);
   // At cluster version 1, a snapshot needs a new entry.
   const writes = members.some(({ node }) => node.clusterVersion === 1) || random.chance(0.5);
-  const endUs = timeline.nowUs + MEND_US + healed.catchUpUs;
+  const endUs = timeline.nowUs + REPAIR_TIMEOUT_US + healed.catchUpUs;
   for (let damaged = members; damaged.length > 0;) {
     check("Damage is repaired", timeline.nowUs < endUs, () => {
       return `server ${damaged[0]?.server.id} runs on with a damaged file: ${healed.describe()}`;
@@ -29,7 +29,7 @@ export function rotFiles(healed: HealedCluster): void {
     const value = `rot ${timeline.nowUs}`;
     if (writes)
       void healed.leader?.node.execute({ kind: "put", key: "end", value, request: null, routed: null });
-    healed.run(LOOK_EVERY_US);
+    healed.run(POLL_INTERVAL_US);
     const hasEnded = members.some(({ server, node }) => server.node !== node);
     check("Damage is repaired", !hasEnded, () => `a server has ended: ${healed.describe()}`);
     damaged = damaged.filter(({ server }) => !areFilesValid(server.disk, server.id));
@@ -52,7 +52,7 @@ function flipBitInUse({ cluster }: HealedCluster, server: SimServer): void {
   const [first = stateFile, ...others] = random.pick([[], ...kinds]);
   const path = random.pick([first, ...others]);
   const bytes = read(path);
-  const at = random.int(0, (isLogFile(basename(path)) ? withoutPadding(bytes) : bytes).length - 1);
+  const at = random.int(0, (isLogFile(basename(path)) ? stripLogPadding(bytes) : bytes).length - 1);
   server.isDamaged = true;
   cluster.record({ subject: `server ${id}`, what: `${path} has a flipped bit at byte ${at}` });
   runNow(async () => {

@@ -17,13 +17,13 @@ const SNAPSHOT_CHUNKS = 10;
  */
 const MAX_SNAPSHOTS = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
-const TURNS_US = 100;
+const PUT_INTERVAL_US = 100;
 /** How many times to try filling the in-flight window. After reordered messages, the leader probes with one at a time. */
 const WINDOW_ATTEMPTS = 3;
 /** How long it may take until the leader discards the entries that a missing follower needs. */
 const COMPACTION_US = 60_000_000;
 /** The share of the runs in which a follower that is behind has a full disk. */
-const FULL_FOLLOWERS = 0.3;
+const FULL_FOLLOWER_CHANCE = 0.3;
 
 /** A fault of one follower that must not affect the others. */
 interface FollowerFault {
@@ -99,7 +99,7 @@ export function cutFollowersLog(healed: HealedCluster): void {
   }
   server.start();
   healed.converge(`after server ${server.id} lost the end of its log`);
-  healed.replaceRefused();
+  healed.repairDamagedMembers();
 }
 
 /** Cuts off a follower until the leader has discarded entries that it needs, and reconnects it while clients work. */
@@ -134,7 +134,7 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
   // Every other operation is a write, which a compaction of the history can follow.
   for (const client of clients) client.resume(clients.length * healed.replicationUs);
-  if (random.chance(FULL_FOLLOWERS)) refuseSnapshot(healed, follower);
+  if (random.chance(FULL_FOLLOWER_CHANCE)) refuseSnapshot(healed, follower);
   const allowedUs = CONVERGENCE_US + healed.catchUpUs;
   const healedUs = timeline.nowUs;
   let follows = false;
@@ -189,7 +189,7 @@ function sendAtOnce(
   const { currentTerm } = node.status();
   for (const message of range(settings.maxInflight)) {
     const value = `${what}.${message}`;
-    timeline.schedule(message * TURNS_US, () => {
+    timeline.schedule(message * PUT_INTERVAL_US, () => {
       void node.execute({ kind: "put", key: "end", value, request: null, routed: null });
     });
   }
@@ -222,7 +222,7 @@ export function loseFollowersDisk(healed: HealedCluster): void {
   server.isDamaged = true;
   server.start();
   healed.converge(`after server ${server.id} lost its disk`);
-  healed.replaceRefused();
+  healed.repairDamagedMembers();
 }
 
 /**
@@ -241,5 +241,5 @@ export function damageEndAfterPowerLoss(healed: HealedCluster): void {
   if (damage !== null) server.isDamaged = true;
   server.start();
   healed.converge(`after the log of server ${server.id} was damaged`);
-  healed.replaceRefused();
+  healed.repairDamagedMembers();
 }

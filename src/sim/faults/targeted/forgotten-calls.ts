@@ -4,7 +4,7 @@ import { range } from "../../world/cluster.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
 /** Frontend ids that no simulated frontend uses. */
-const LAST_ROUTER_IDS = [1_000_001, 1_000_002] as const;
+const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**
  * Two calls reach the leader in the wrong order, and are repeated after others have taken their place in the retry window.
@@ -21,7 +21,7 @@ export function repeatForgottenCalls(healed: HealedCluster): void {
     const routed = { routerId, routerCall, pending: 1 };
     void leader.node.execute({ kind: "put", key: "call", value, request: null, routed });
   };
-  const [frontend, other] = LAST_ROUTER_IDS;
+  const [frontend, other] = UNUSED_ROUTER_IDS;
   for (const call of [2, 1]) put(frontend, call);
   for (const call of range(retryWindow)) put(other, call + 1);
   for (const call of [2, 1, 3, 2, 1]) put(frontend, call);

@@ -58,13 +58,15 @@ export function fillWithStore(healed: HealedCluster): void {
   // Only a majority must keep its reserve (rule I8). Free the other disks by hand: simulated servers do not wipe
   // themselves.
   const voters = votersOf(healed.configuration);
-  const withRoom = servers.filter(({ id, node }) => voters.includes(id) && node?.status().diskFull === false);
+  const withFreeSpace = servers.filter(
+    ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,
+  );
   check(
     "Full disk",
-    withRoom.length >= majority(voters.length),
+    withFreeSpace.length >= majority(voters.length),
     () => `no majority has its reserve left: ${healed.describe()}`,
   );
-  for (const server of servers) if (!withRoom.includes(server)) server.disk.freeSpace();
+  for (const server of servers) if (!withFreeSpace.includes(server)) server.disk.freeSpace();
   healed.converge("after the store filled the disks");
   for (const { disk } of servers) disk.refill();
 

@@ -6,7 +6,7 @@ import { MEASURES, type Limit } from "../../../engine/kv/limits.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { callOnce, isUnknownOutcome } from "../../world/clients/etcd-call.ts";
+import { callEtcdOnce, isUnknownOutcome } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { range } from "../../world/cluster.ts";
 import type { SimServer } from "../../world/server.ts";
@@ -16,7 +16,7 @@ import { FAULT_US } from "./durations.ts";
 const PREFIX = "limited ";
 const SUBJECT = { scope: "prefix", name: PREFIX } as const;
 /** The ids of a call that is sent twice. No simulated frontend uses this `routerId`. */
-const ROUTED: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
+const RETRIED_CALL: RoutedCall = { routerId: 1_000_003, routerCall: 1, pending: 1 };
 
 /** The puts that race for the quota begin within this time, and the leader fails within it. */
 const RACE_US = 100_000;
@@ -26,7 +26,7 @@ const WRITES_PER_SECOND = 2;
 const FLOOD_PUTS = 10;
 const FLOOD_TIMEOUT_US = 2_000_000;
 /** The most puts that the rate limit may admit before the deadline, including one at the very start. */
-const MOST_PASSING = (WRITES_PER_SECOND * FLOOD_TIMEOUT_US) / 1e6 + 1;
+const MAX_ADMITTED_PUTS = (WRITES_PER_SECOND * FLOOD_TIMEOUT_US) / 1e6 + 1;
 
 type Outcome = "done" | "unknown" | "failed" | "refusedByQuota" | "refusedByRate";
 
@@ -45,7 +45,7 @@ interface PutOptions {
 export function reachLimits(healed: HealedCluster): void {
   if ((healed.leader?.node.clusterVersion ?? 0) < LIMITS_VERSION) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");
-  const first = healed.outcomeOf(put(healed, "limited first", { routed: ROUTED }));
+  const first = healed.outcomeOf(put(healed, "limited first", { routed: RETRIED_CALL }));
   const operation = { kind: "delete", range: keysWithPrefix(PREFIX), wantsFormer: false } as const;
   commit(healed, { kind: "operation", operation });
 
@@ -53,7 +53,7 @@ export function reachLimits(healed: HealedCluster): void {
   if (first?.outcome === "done") {
     // A retry must be recognised before the quota check. As a new write it would be refused: the key is gone and the
     // quota full.
-    const repeated = healed.outcomeOf(put(healed, first.value, { routed: ROUTED }));
+    const repeated = healed.outcomeOf(put(healed, first.value, { routed: RETRIED_CALL }));
     check(
       "Limits",
       repeated?.outcome !== "refusedByQuota",
@@ -134,7 +134,7 @@ function floodRate(healed: HealedCluster): readonly Put[] {
   });
   const puts = healed.outcomeOf(Promise.all(flood)) ?? [];
   const passed = puts.filter(({ value }) => timesPut(healed, value) > 0).length;
-  check("Limits", passed > 1 && passed <= MOST_PASSING, () => {
+  check("Limits", passed > 1 && passed <= MAX_ADMITTED_PUTS, () => {
     return `a rate of ${WRITES_PER_SECOND} per second lets ${passed} puts pass in ${FLOOD_TIMEOUT_US / 1e6} s`;
   });
   return puts;
@@ -169,7 +169,7 @@ function put(healed: HealedCluster, value: string, options: PutOptions = {}): Pr
   const { server = anyVoter(healed), timeoutUs = CONVERGENCE_US, routed = null } = options;
   const request = operationRequest(plainPut({ key: value, value }));
   return new Promise((resolve) => {
-    callOnce(cluster, server, request, { timeoutUs, routed }, (answer) => {
+    callEtcdOnce(cluster, server, request, { timeoutUs, routed }, (answer) => {
       const outcome = answer instanceof GrpcError ? failureOf(answer) : answer === null ? "unknown" : "done";
       if (outcome === "refusedByQuota" || outcome === "refusedByRate") cluster.faults.count(outcome);
       cluster.record({

@@ -1,7 +1,7 @@
 import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { callOnce } from "../../world/clients/etcd-call.ts";
+import { callEtcdOnce } from "../../world/clients/etcd-call.ts";
 import { operationRequest } from "../../world/clients/operation-messages.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
@@ -20,7 +20,7 @@ export function skipForwardedWrite(healed: HealedCluster): void {
   const request = operationRequest(plainPut({ key: "end", value: "skipped" }));
   const timeoutUs = SILENCE_US + 2 * CONVERGENCE_US + healed.catchUpUs;
   let isAnswered = false;
-  callOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
+  callEtcdOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
     isAnswered = answer !== null;
   });
   healed.run(SILENCE_US);

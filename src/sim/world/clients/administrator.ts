@@ -4,15 +4,15 @@ import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import { NOSPACE } from "../../model/store-model.ts";
-import { ROLE_NOT_FOUND, USER_NOT_FOUND, type Users } from "../../model/users.ts";
+import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelUsers } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
-import { Fields, request } from "./etcd-messages.ts";
-import { write } from "./judged-calls.ts";
+import { ProtoFields, request } from "./etcd-messages.ts";
+import { checkedWrite } from "./judged-calls.ts";
 
 const MAX_PAUSE_US = 400_000;
 /** The probability that a round raises NOSPACE. It is low because the alarm blocks all other clients' puts. */
-const ALARMS = 0.1;
+const ALARM_CHANCE = 0.1;
 /** A member id that no server has, so that this client's alarm is distinct from those of full disks. */
 const ALARMED_MEMBER = 1000;
 /** The values of etcd's AlarmAction. */
@@ -39,8 +39,8 @@ export async function administrate(client: DirectClient): Promise<void> {
       { kind: "enable", tokenKey: secret },
       { kind: "disable" },
     ]);
-    await Promise.all([write(client, { kind: "auth", change }), readUsers(client, user)]);
-    if (random.chance(ALARMS)) await alarm(client, ACTIVATE);
+    await Promise.all([checkedWrite(client, { kind: "auth", change }), readUsers(client, user)]);
+    if (random.chance(ALARM_CHANCE)) await alarm(client, ACTIVATE);
     if (checks.stateMachine.model.alarms.size === 0) continue;
     await alarm(client, LIST);
     await alarm(client, DEACTIVATE);
@@ -50,11 +50,11 @@ export async function administrate(client: DirectClient): Promise<void> {
 interface UsersRead {
   readonly method: string;
   readonly name: string;
-  readonly found: (response: Fields) => readonly unknown[];
-  readonly expected: (state: Users) => Iterable<unknown>;
+  readonly found: (response: ProtoFields) => readonly unknown[];
+  readonly expected: (state: ModelUsers) => Iterable<unknown>;
 }
 
-const names = (response: Fields): readonly string[] => response.allBytes(2);
+const names = (response: ProtoFields): readonly string[] => response.allBytes(2);
 
 export async function readUsers(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
@@ -102,7 +102,7 @@ async function alarm(client: DirectClient, action: number): Promise<void> {
     request("Maintenance/Alarm", [1, action], [2, ALARMED_MEMBER], [3, NOSPACE]),
     { action },
   );
-  if (!(answer instanceof Fields)) return;
+  if (!(answer instanceof ProtoFields)) return;
   const isListed = answer.messages(2).some((each) => each.integer(1) === ALARMED_MEMBER);
   const hasChanged = entries.slice(first).some(({ command }) => command.kind === "clusterInfo");
   // A server with a full disk lists what it has applied, which may be out of date.

@@ -1,10 +1,10 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ACCESS } from "../../../engine/kv/auth/permission.ts";
-import { nested, rangeFields, request, type EtcdRequest } from "./etcd-messages.ts";
+import { nestedField, keyRangeFields, request, type SimEtcdRequest } from "./etcd-messages.ts";
 
 /** Returns the request of etcd's service Auth for a change. Simulated servers take a password as its own hash. */
-export function authRequest(change: AuthChange): EtcdRequest {
+export function authRequest(change: AuthChange): SimEtcdRequest {
   switch (change.kind) {
     case "enable":
       return request("Auth/AuthEnable");
@@ -25,11 +25,15 @@ export function authRequest(change: AuthChange): EtcdRequest {
     case "deleteRole":
       return request("Auth/RoleDelete", [1, change.role]);
     case "grantPermission": {
-      const permission = nested(2, [1, ACCESS.indexOf(change.access)], ...rangeFields(change.range, 2, 3));
+      const permission = nestedField(
+        2,
+        [1, ACCESS.indexOf(change.access)],
+        ...keyRangeFields(change.range, 2, 3),
+      );
       return request("Auth/RoleGrantPermission", [1, change.role], permission);
     }
     case "revokePermission":
-      return request("Auth/RoleRevokePermission", [1, change.role], ...rangeFields(change.range, 2, 3));
+      return request("Auth/RoleRevokePermission", [1, change.role], ...keyRangeFields(change.range, 2, 3));
     default:
       return unreachable(change);
   }

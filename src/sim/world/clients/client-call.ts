@@ -1,28 +1,29 @@
 /** The calls of clients, and how a server answers those of raft.proto. */
-import { isDamage } from "../../../base/errors.ts";
+import { isCorruptionError } from "../../../base/errors.ts";
 import { unreachable } from "../../../base/assert.ts";
 import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
-import type { CommandResult } from "../../../engine/kv/state-machine.ts";
+import type { ApplyResult } from "../../../engine/kv/state-machine.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { ANSWER_LOST } from "../../../net/wire/etcd-errors.ts";
 import type { Checks } from "../../checks/checks.ts";
 import { isUnknownOutcome } from "./etcd-call.ts";
-import type { EtcdRequest, Fields } from "./etcd-messages.ts";
+import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
 type KeyValueCall =
   { readonly kind: "put"; readonly command: Command } | { readonly kind: "get"; readonly key: string };
 
-export type SimCall =
-  KeyValueCall | { readonly kind: "etcd"; readonly request: EtcdRequest; readonly routed: RoutedCall | null };
+export type SimClientRequest =
+  | KeyValueCall
+  | { readonly kind: "etcd"; readonly request: SimEtcdRequest; readonly routed: RoutedCall | null };
 
 export type ClientAnswer =
   /** `value` is what a get found. */
   | { readonly kind: "done"; readonly value: string | null }
   /** A response of etcd's API; `response` is null if the state machine has refused the write. */
-  | { readonly kind: "response"; readonly response: Fields | null }
+  | { readonly kind: "response"; readonly response: ProtoFields | null }
   /** The server did nothing. `leaderId` is the leader, if the server knows it. */
   | { readonly kind: "refused"; readonly leaderId: MemberId | null }
   /** The write may take effect, now or later. */
@@ -30,14 +31,14 @@ export type ClientAnswer =
   /** The write may have taken effect before; servers no longer know. Another attempt would get the same answer. */
   | { readonly kind: "expired" };
 
-export const REFUSED: ClientAnswer = { kind: "refused", leaderId: null };
+export const REFUSED_ANSWER: ClientAnswer = { kind: "refused", leaderId: null };
 
 /** Returns what an answer of etcd's API means to a client. */
-export function etcdAnswer(answer: Fields | GrpcError): ClientAnswer {
+export function etcdAnswer(answer: ProtoFields | GrpcError): ClientAnswer {
   if (!(answer instanceof GrpcError)) return { kind: "response", response: answer };
   if (answer.message === ANSWER_LOST.message) return { kind: "expired" };
   if (answer.message.endsWith("key not found")) return { kind: "response", response: null };
-  return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED;
+  return isUnknownOutcome(answer) ? { kind: "unknown" } : REFUSED_ANSWER;
 }
 
 /** Returns the answer of a running server. Rejects only with a Violation. */
@@ -67,8 +68,8 @@ async function answerPut(
   switch (outcome.kind) {
     case "done":
       if (outcome.result.kind === "expired") return { kind: "expired" };
-      if (isRefused(outcome.result)) return REFUSED;
-      checks.answers.acknowledging(server.id, command, outcome.result, node.appliedIndex);
+      if (isRefused(outcome.result)) return REFUSED_ANSWER;
+      checks.answers.checkWriteAck(server.id, command, outcome.result, node.appliedIndex);
       return { kind: "done", value: null };
     case "unknown":
       return { kind: "unknown" };
@@ -77,12 +78,12 @@ async function answerPut(
     case "transferring":
       return { kind: "refused", leaderId: outcome.to };
     default:
-      return REFUSED;
+      return REFUSED_ANSWER;
   }
 }
 
 /** Returns whether an alarm has refused the put, now or at its first attempt. */
-function isRefused(result: CommandResult): boolean {
+function isRefused(result: ApplyResult): boolean {
   return result.kind === "refused" || (result.kind === "repeated" && typeof result.answer === "string");
 }
 
@@ -93,12 +94,12 @@ async function answerGet(server: SimServer, node: Node, key: string, checks: Che
   const leads = node.status().role === "leader";
   const outcome = await (leads ? read.finally(server.addPendingClient("get")) : read);
   if (outcome.kind === "notLeader") return { kind: "refused", leaderId: outcome.leaderId };
-  if (outcome.kind !== "ready") return REFUSED;
-  checks.answers.answeringRead(server.id, acknowledgedBefore, node.appliedIndex);
+  if (outcome.kind !== "ready") return REFUSED_ANSWER;
+  checks.answers.checkRead(server.id, acknowledgedBefore, node.appliedIndex);
   try {
     return { kind: "done", value: node.get(key) ?? null };
   } catch (error) {
-    if (isDamage(error)) return REFUSED;
+    if (isCorruptionError(error)) return REFUSED_ANSWER;
     throw error;
   }
 }

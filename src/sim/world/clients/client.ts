@@ -2,17 +2,23 @@
  * A client. It gets and changes keys, through raft.proto or through etcd's API. It gives up an attempt that takes too long, and
  * retries. Its operations and their outcomes are the history that is checked for linearizability.
  */
-import type { Command, WriteIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
+import type { Command, CommandIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
 import { singleKey } from "../../../engine/kv/key-range.ts";
-import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
-import type { History, PutObservation, Value } from "../../linearizability/history.ts";
+import type { OperationHistory, PutObservation, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
 import { plainPut } from "../../model/store-model.ts";
-import { answerCall, etcdAnswer, REFUSED, type ClientAnswer, type SimCall } from "./client-call.ts";
+import {
+  answerCall,
+  etcdAnswer,
+  REFUSED_ANSWER,
+  type ClientAnswer,
+  type SimClientRequest,
+} from "./client-call.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callOnce } from "./etcd-call.ts";
+import { callEtcdOnce } from "./etcd-call.ts";
 import type { NumberedCall, SimFrontend } from "./frontend.ts";
 import { operationRequest, readResponse } from "./operation-messages.ts";
 import { plainRange } from "./random-operations.ts";
@@ -40,13 +46,13 @@ const RETRY_DELAY_MAX_US = 60_000;
 /** How long a client tries before it gives up an operation. */
 const OPERATION_TIMEOUT_US = 6_000_000;
 /** The share of the reads that go to the supposed leader. The others go to any server, member or not. */
-const LEADER_READS = 0.4;
+const LEADER_READ_CHANCE = 0.4;
 /** The share of the calls of etcd's API that go to any server. The others go to the same as the last. */
-const NEW_CONNECTIONS = 0.3;
+const RECONNECT_CHANCE = 0.3;
 const MAX_BATCH_WRITES = 4;
 
 /** The clients of these kinds send their writes through a frontend, which numbers them. */
-const NUMBERED: ReadonlySet<ClientKind> = new Set([
+const FRONTEND_CLIENT_KINDS: ReadonlySet<ClientKind> = new Set([
   "throughFrontend",
   "sameRequestId",
   "etcdThroughFrontend",
@@ -60,7 +66,7 @@ interface Observer<Answer> {
 interface ClientOperation extends Observer<ClientAnswer> {
   /** The key or keys, for the trace. */
   readonly key: string;
-  readonly call: SimCall;
+  readonly call: SimClientRequest;
   readonly isWrite: boolean;
   readonly numbered: NumberedCall | null;
   readonly giveUpUs: number;
@@ -72,7 +78,7 @@ export class SimClient {
   readonly #id: number;
   readonly #kind: ClientKind;
   readonly #cluster: SimCluster;
-  readonly #history: History;
+  readonly #history: OperationHistory;
   readonly #frontend: SimFrontend;
   #operations = 0;
   /** The value that the client last saw for each key. */
@@ -83,9 +89,15 @@ export class SimClient {
   #stopped = false;
   #thinkTimeUs: number;
   /** Counts the calls of `resume`, so that an operation planned before a stop does not start after it. */
-  #resumed = 0;
+  #resumeCount = 0;
 
-  constructor(id: number, kind: ClientKind, cluster: SimCluster, history: History, frontend: SimFrontend) {
+  constructor(
+    id: number,
+    kind: ClientKind,
+    cluster: SimCluster,
+    history: OperationHistory,
+    frontend: SimFrontend,
+  ) {
     this.#id = id;
     this.#kind = kind;
     this.#cluster = cluster;
@@ -110,15 +122,15 @@ export class SimClient {
   resume(thinkTimeUs: number): void {
     this.#thinkTimeUs = thinkTimeUs;
     this.#stopped = false;
-    this.#resumed += 1;
+    this.#resumeCount += 1;
     if (!this.#busy) this.#planNext();
   }
 
   #planNext(): void {
     const { timeline, random, settings } = this.#cluster;
-    const resumed = this.#resumed;
+    const resumed = this.#resumeCount;
     timeline.schedule(random.int(1, 2 * this.#thinkTimeUs), () => {
-      if (this.#stopped || this.#resumed !== resumed) return;
+      if (this.#stopped || this.#resumeCount !== resumed) return;
       this.#busy = true;
       this.#operations += 1;
       const key = `k${random.int(1, settings.keys)}`;
@@ -162,12 +174,12 @@ export class SimClient {
     const invocation = { client: `c${this.#id}`, key, invokedAt: timeline.nowUs };
     const observe = this.#history.compareAndSwap(invocation, expected, value);
     const range = singleKey(key);
-    const comparison: Comparison =
+    const comparison: TxnComparison =
       expected === null
         ? { range, field: "createRevision", relation: "equal", operand: 0 }
         : { range, field: "value", relation: "equal", operand: expected };
     const [success, failure] = [[plainPut({ key, value })], [plainRange(range)]];
-    const swap: Operation = { kind: "transaction", compare: [comparison], success, failure };
+    const swap: KvOperation = { kind: "transaction", compare: [comparison], success, failure };
     this.#operate(key, swap, {
       onDone: ({ succeeded, responses }) => {
         const found = succeeded ? value : (responses[0]?.pairs[0]?.value ?? null);
@@ -183,21 +195,21 @@ export class SimClient {
 
   #delete(key: string): void {
     this.#record("deletes", { key });
-    const deletion: Operation = { kind: "delete", range: singleKey(key), wantsFormer: false };
+    const deletion: KvOperation = { kind: "delete", range: singleKey(key), wantsFormer: false };
     this.#operate(key, deletion, this.#beginWrites([{ key, value: null }]));
   }
 
   /** Puts a key with the value that it has. Servers refuse that while the key is missing. */
   #touch(key: string): void {
     this.#record("touches", { key });
-    const touch: Operation = { kind: "put", key, value: null, lease: null, wantsFormer: false };
+    const touch: KvOperation = { kind: "put", key, value: null, lease: null, wantsFormer: false };
     this.#operate(key, touch, this.#beginWrites([]));
   }
 
   /** Sends a request of etcd's API. */
-  #operate(key: string, operation: Operation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
+  #operate(key: string, operation: KvOperation, { onDone, onGivenUp }: Observer<ModelResponse>): void {
     const request = operationRequest(operation);
-    const responded = this.#cluster.checks.answers.calling();
+    const responded = this.#cluster.checks.answers.beginCall();
     this.#begin(key, operation.kind !== "range", (routed) => ({ kind: "etcd", request, routed }), {
       onDone: (answer) => {
         if (answer.kind !== "response" || answer.response === null) return onGivenUp({ kind: "failed" });
@@ -236,7 +248,7 @@ export class SimClient {
     });
   }
 
-  #write(writes: readonly Write[], commandOf: (ids: WriteIds) => Command): void {
+  #write(writes: readonly Write[], commandOf: (ids: CommandIds) => Command): void {
     if (this.#callsEtcd) return this.#writeToEtcd(writes);
     const request = this.#requestId();
     const observer = this.#beginWrites(lastOfEachKey(writes));
@@ -285,10 +297,10 @@ export class SimClient {
   #begin(
     key: string,
     isWrite: boolean,
-    callOf: (routed: WriteIds["routed"]) => SimCall,
+    callOf: (routed: CommandIds["routed"]) => SimClientRequest,
     observer: Observer<ClientAnswer>,
   ): void {
-    const numbered = isWrite && NUMBERED.has(this.#kind) ? this.#frontend.number() : null;
+    const numbered = isWrite && FRONTEND_CLIENT_KINDS.has(this.#kind) ? this.#frontend.numberCall() : null;
     const call = callOf(numbered?.routed ?? null);
     const giveUpUs = this.#cluster.timeline.nowUs + OPERATION_TIMEOUT_US;
     this.#attempt({ key, call, isWrite, numbered, giveUpUs, mayHaveHappened: false, ...observer });
@@ -317,7 +329,7 @@ export class SimClient {
    * When a write is sent again, an older one that has been answered since may arrive once more: the frontend had sent it twice,
    * and a broken connection delivers the first copy only now.
    */
-  #deliverLate(call: SimCall): void {
+  #deliverLate(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
     const older = this.#frontend.answeredSince(call);
     if (older !== null && random.chance(network.settings.lateCalls))
@@ -350,7 +362,7 @@ export class SimClient {
 
   /** Calls `onAnswer` once; with null if there is no answer in time. */
   #send(
-    call: SimCall,
+    call: SimClientRequest,
     timeoutUs: number,
     onAnswer: (answer: ClientAnswer | null) => void,
     isRepeated: boolean = false,
@@ -365,8 +377,8 @@ export class SimClient {
         ...(isOfClient && { sinceRevision: isRepeated ? 0 : null }),
       };
       // Usually stay with the same server, as a client with a connection does.
-      if (random.chance(NEW_CONNECTIONS)) this.#server = random.int(0, servers.length - 1);
-      callOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
+      if (random.chance(RECONNECT_CHANCE)) this.#server = random.int(0, servers.length - 1);
+      callEtcdOnce(this.#cluster, servers[this.#server] ?? servers[0], call.request, options, (answer) => {
         onAnswer(answer === null ? null : etcdAnswer(answer));
       });
       return;
@@ -377,12 +389,12 @@ export class SimClient {
       isSettled = true;
     };
     timeline.schedule(timeoutUs, () => settle(null));
-    const toAnyServer = call.kind === "get" && !random.chance(LEADER_READS);
+    const toAnyServer = call.kind === "get" && !random.chance(LEADER_READ_CHANCE);
     const server = servers[toAnyServer ? random.int(0, servers.length - 1) : this.#server];
     network.sendForClient(() => {
       const node = server?.node ?? null;
       if (server === undefined || node === null) {
-        network.sendForClient(() => settle(REFUSED));
+        network.sendForClient(() => settle(REFUSED_ANSWER));
         return;
       }
       server.process.input(0, () => {

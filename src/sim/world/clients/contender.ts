@@ -9,14 +9,21 @@ import { describeKeyValue, type KeyValue } from "../../model/key-history.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { EtcdCall, refusalOf } from "./etcd-call.ts";
-import { Fields, headerOf, keyValueOf, nested, request, type EtcdRequest } from "./etcd-messages.ts";
-import { grantUnnamed } from "./leaseholder.ts";
+import {
+  ProtoFields,
+  headerOf,
+  keyValueOf,
+  nestedField,
+  request,
+  type SimEtcdRequest,
+} from "./etcd-messages.ts";
+import { grantWithAutoId } from "./leaseholder.ts";
 
 const NAME = "queue";
 const TTL_SECONDS = 2;
 const MAX_PAUSE_US = 300_000;
 /** The probability that a client never releases the lock, so that its lease must expire. */
-const ABANDONED = 0.1;
+const ABANDON_CHANCE = 0.1;
 const MAX_OBSERVING_US = 2_000_000;
 
 const LOCK = "v3lockpb.Lock";
@@ -25,13 +32,13 @@ const ELECTION = "v3electionpb.Election";
 export async function contend(client: DirectClient): Promise<void> {
   const { random, settings } = client.cluster;
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
-    const lease = await grantUnnamed(client, TTL_SECONDS * settings.leaseSpeed);
+    const lease = await grantWithAutoId(client, TTL_SECONDS * settings.leaseSpeed);
     if (random.chance(0.3)) observe(client);
     if (lease === null) continue;
     if (random.chance(0.5)) await campaign(client, lease);
     else {
       const key = await lock(client, lease);
-      if (key !== null && (await holdsOn(client))) await unlock(client, key);
+      if (key !== null && (await holdLock(client))) await unlock(client, key);
     }
   }
 }
@@ -39,11 +46,11 @@ export async function contend(client: DirectClient): Promise<void> {
 /** Resolves to the client's key; null if it has not got the lock. */
 export async function lock(client: DirectClient, lease: LeaseId): Promise<string | null> {
   const response = await callWithLease(client, request(`${LOCK}/Lock`, [1, NAME], [2, lease]), lease);
-  return response === null ? null : checkTurn(client, response, response.bytes(2), lease);
+  return response === null ? null : checkOwnership(client, response, response.bytes(2), lease);
 }
 
 export function unlock(client: DirectClient, key: string): Promise<void> {
-  return leave(client, request(`${LOCK}/Unlock`, [1, key]), key);
+  return releaseOwnership(client, request(`${LOCK}/Unlock`, [1, key]), key);
 }
 
 async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
@@ -55,30 +62,36 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   );
   if (response === null) return askForLeader(client);
   const [told] = response.messages(2);
-  const key = checkTurn(client, response, told?.bytes(2) ?? "", lease);
+  const key = checkOwnership(client, response, told?.bytes(2) ?? "", lease);
   // The following calls succeed only if the server has told the right revision.
-  const leader = nested(1, [1, NAME], [2, key], [3, told?.integer(3) ?? 0], [4, told?.bigInteger(4) ?? 0]);
+  const leader = nestedField(
+    1,
+    [1, NAME],
+    [2, key],
+    [3, told?.integer(3) ?? 0],
+    [4, told?.bigInteger(4) ?? 0],
+  );
   const proclaiming = callWithLease(client, request(`${ELECTION}/Proclaim`, leader, [2, "second"]), lease);
   const [proclaimed] = await Promise.all([proclaiming, askForLeader(client)]);
   const pair = proclaimed && history.at(key, headerOf(proclaimed).revision);
   check("Locks", proclaimed === null || (pair?.value === "second" && pair.lease === lease), () => {
     return `a proclamation is acknowledged, and its key is ${describeKeyValue(pair)}`;
   });
-  if (await holdsOn(client)) await leave(client, request(`${ELECTION}/Resign`, leader), key);
+  if (await holdLock(client)) await releaseOwnership(client, request(`${ELECTION}/Resign`, leader), key);
 }
 
 /** Holds the lock for a random time, and resolves to whether the client should release it. */
-async function holdsOn(client: DirectClient): Promise<boolean> {
+async function holdLock(client: DirectClient): Promise<boolean> {
   const { random } = client.cluster;
-  return (await client.sleep(random.int(1, MAX_PAUSE_US))) && !random.chance(ABANDONED);
+  return (await client.sleep(random.int(1, MAX_PAUSE_US))) && !random.chance(ABANDON_CHANCE);
 }
 
 /** Resolves to the response, or null. Only the end of the lease is a reason to refuse the call. */
 async function callWithLease(
   client: DirectClient,
-  asked: EtcdRequest,
+  asked: SimEtcdRequest,
   lease: LeaseId,
-): Promise<Fields | null> {
+): Promise<ProtoFields | null> {
   const answer = await client.call(asked, { lease });
   if (!(answer instanceof GrpcError)) return answer;
   check("Locks", refusalOf(answer) === null || !modelOf(client).leases.has(lease), () => {
@@ -87,9 +100,9 @@ async function callWithLease(
   return null;
 }
 
-async function leave(client: DirectClient, asked: EtcdRequest, key: string): Promise<void> {
+async function releaseOwnership(client: DirectClient, asked: SimEtcdRequest, key: string): Promise<void> {
   const answer = await client.call(asked, { key });
-  if (!(answer instanceof Fields)) return;
+  if (!(answer instanceof ProtoFields)) return;
   const pair = modelOf(client).history.at(key, headerOf(answer).revision);
   check(
     "Locks",
@@ -99,7 +112,7 @@ async function leave(client: DirectClient, asked: EtcdRequest, key: string): Pro
 }
 
 /** Checks that `key` was the oldest contender when it won, and returns it. */
-function checkTurn(client: DirectClient, response: Fields, key: string, lease: LeaseId): string {
+function checkOwnership(client: DirectClient, response: ProtoFields, key: string, lease: LeaseId): string {
   // Accept any revision since the header's: as in etcd, a Campaign response has the revision at which the call began.
   const oldest = oldestBetween(client, headerOf(response).revision, modelOf(client).revision);
   check(
@@ -116,7 +129,7 @@ export async function askForLeader(client: DirectClient): Promise<void> {
   const model = modelOf(client);
   const first = model.revision;
   const answer = await client.call(request(`${ELECTION}/Leader`, [1, NAME]), {});
-  if (answer instanceof Fields) return checkLeader(client, answer, first);
+  if (answer instanceof ProtoFields) return checkLeader(client, answer, first);
   if (answer === null || refusalOf(answer) === null) return;
   check("Locks", oldestBetween(client, first, model.revision).includes(null), () => {
     return `"${answer.message}", although there has been a leader since revision ${first}`;
@@ -129,7 +142,7 @@ function observe(client: DirectClient): void {
   const model = modelOf(client);
   let known: Revision | null = null;
   const first = model.revision;
-  const receive = (response: Fields): void => {
+  const receive = (response: ProtoFields): void => {
     const { revision } = headerOf(response);
     checkLeader(client, response, known ?? first);
     const leaders = new Set(
@@ -146,14 +159,14 @@ function observe(client: DirectClient): void {
   };
   const options = {
     isUnary: false,
-    onSent: (response: Fields) => () => receive(response),
+    onSent: (response: ProtoFields) => () => receive(response),
     onError: () => {},
   };
   const call = new EtcdCall(cluster, client.pickServer(), request(`${ELECTION}/Observe`, [1, NAME]), options);
   cluster.timeline.schedule(cluster.random.int(1, MAX_OBSERVING_US), () => call.close());
 }
 
-function checkLeader(client: DirectClient, response: Fields, first: Revision): void {
+function checkLeader(client: DirectClient, response: ProtoFields, first: Revision): void {
   const revision = Math.max(first, headerOf(response).revision);
   const found = describeKeyValue(response.messages(2).map(keyValueOf)[0] ?? null);
   const expected = describeKeyValue(oldestAt(client, revision));

@@ -1,7 +1,7 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callOnce, type Caller } from "./etcd-call.ts";
-import type { EtcdRequest, Fields } from "./etcd-messages.ts";
+import { callEtcdOnce, type TokenCaller } from "./etcd-call.ts";
+import type { SimEtcdRequest, ProtoFields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
 const TIMEOUT_US = 1_000_000;
@@ -44,14 +44,14 @@ export class DirectClient {
 
   /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
   async call(
-    request: EtcdRequest,
+    request: SimEtcdRequest,
     detail: object,
     server: SimServer = this.pickServer(),
-    caller?: Caller,
-  ): Promise<Fields | GrpcError | null> {
+    caller?: TokenCaller,
+  ): Promise<ProtoFields | GrpcError | null> {
     this.#calls += 1;
-    const answer = await new Promise<Fields | GrpcError | null>((resolve) => {
-      callOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
+    const answer = await new Promise<ProtoFields | GrpcError | null>((resolve) => {
+      callEtcdOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
     this.#calls -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";

@@ -3,14 +3,14 @@ import { smallIdOf } from "../../../engine/storage/member-ids.ts";
 import { defined } from "../../../base/assert.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { formatCallIds, ROUTED_CALL } from "../../../routing/call-ids.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
-import { Fields, headerOf, type EtcdRequest } from "./etcd-messages.ts";
-import type { RunningServer } from "../running-server.ts";
+import { ProtoFields, headerOf, type SimEtcdRequest } from "./etcd-messages.ts";
+import type { RunningSimServer } from "../running-server.ts";
 import type { SimServer } from "../server.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import { UNLIMITED_MEMORY } from "../rpc/served-call.ts";
@@ -23,7 +23,7 @@ const MAX_UNREAD = 2;
 const DEADLINE_SHARE = 0.9;
 
 /** The longest delay until the client accepts the next chunk of a long message. */
-const MAX_PIECE_US = 50_000;
+const MAX_CHUNK_DELAY_US = 50_000;
 
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
 
@@ -31,19 +31,19 @@ const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused
 const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: () => ({ subject: {} }) };
 
 /** The responses of these methods have no header with a revision. */
-const WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
+const METHODS_WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
 
 /** A client without a certificate. */
-export interface Caller {
+export interface TokenCaller {
   readonly address: string;
   readonly token: string | null;
   /** Called when the request reaches a server that has applied the log up to `appliedIndex`. */
   arrived(appliedIndex: number): void;
 }
 
-export interface CallOptions {
+export interface EtcdCallOptions {
   /** The client's address and token. If absent, the client uses a server certificate, which has all rights. */
-  readonly caller?: Caller | undefined;
+  readonly caller?: TokenCaller | undefined;
   /** Whether the client sends nothing after its request. */
   readonly isUnary: boolean;
   readonly timeoutUs?: number;
@@ -52,7 +52,7 @@ export interface CallOptions {
   /** If given, `routed` is sent as the ids of a client (net/wire/client-call.ts). */
   readonly sinceRevision?: number | null;
   /** Called as the server sends a response. Returns what the client does when that arrives. */
-  readonly onSent: (response: Fields, call: MemoryCall) => () => void;
+  readonly onSent: (response: ProtoFields, call: MemoryCall) => () => void;
   readonly onError: (error: GrpcError) => void;
 }
 
@@ -62,7 +62,7 @@ export class EtcdCall {
   #served: MemoryCall | null = null;
   #isOpen = true;
 
-  constructor(cluster: SimCluster, server: SimServer, request: EtcdRequest, options: CallOptions) {
+  constructor(cluster: SimCluster, server: SimServer, request: SimEtcdRequest, options: EtcdCallOptions) {
     this.#cluster = cluster;
     const { network } = cluster;
     const arrive = (action: () => void): void => void (this.#isOpen && action());
@@ -100,19 +100,19 @@ export class EtcdCall {
  * Sends a request, and calls `settle` once: with the first response, with the error, or with null after `timeoutUs`. A call without a
  * response is not cancelled, as if its connection were broken.
  */
-export function callOnce(
+export function callEtcdOnce(
   cluster: SimCluster,
   server: SimServer,
-  request: EtcdRequest,
-  options: Pick<CallOptions, "routed" | "sinceRevision" | "caller"> & { readonly timeoutUs: number },
-  settle: (answer: Fields | GrpcError | null) => void,
+  request: SimEtcdRequest,
+  options: Pick<EtcdCallOptions, "routed" | "sinceRevision" | "caller"> & { readonly timeoutUs: number },
+  settle: (answer: ProtoFields | GrpcError | null) => void,
 ): void {
   let isSettled = false;
-  const once = (answer: Fields | GrpcError | null): void => {
+  const once = (answer: ProtoFields | GrpcError | null): void => {
     if (!isSettled) settle(answer);
     isSettled = true;
   };
-  const onSent = (response: Fields) => (): void => once(response);
+  const onSent = (response: ProtoFields) => (): void => once(response);
   void new EtcdCall(cluster, server, request, { ...options, isUnary: true, onSent, onError: once });
   cluster.timeline.schedule(options.timeoutUs, () => once(null));
 }
@@ -123,7 +123,7 @@ export function isUnknownOutcome({ message }: GrpcError): boolean {
 }
 
 /** The statuses that injected faults can cause, so they are not compared with the model. Spurious damage is checked elsewhere. */
-const PASSING: ReadonlySet<number> = new Set([
+const FAULT_STATUSES: ReadonlySet<number> = new Set([
   STATUS.unavailable,
   STATUS.deadlineExceeded,
   STATUS.resourceExhausted,
@@ -132,7 +132,7 @@ const PASSING: ReadonlySet<number> = new Set([
 
 /** Returns the text of an error that depends on the request and the store; null for any other. */
 export function refusalOf({ status, message }: GrpcError): string | null {
-  return PASSING.has(status) ? null : message.replace("etcdserver: ", "");
+  return FAULT_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
 }
 
 /** The server's end: what the services use of ServerCall. Memory is not limited here. */
@@ -145,8 +145,8 @@ export class MemoryCall {
   /** The time until which the client reads no responses. */
   readsFromUs = 0;
   readonly #cluster: SimCluster;
-  readonly #server: RunningServer;
-  readonly #options: CallOptions;
+  readonly #server: RunningSimServer;
+  readonly #options: EtcdCallOptions;
   readonly #arrive: (action: () => void) => void;
   readonly #deadlineMs: number | null;
   #path = "";
@@ -163,8 +163,8 @@ export class MemoryCall {
 
   constructor(
     cluster: SimCluster,
-    server: RunningServer,
-    options: CallOptions,
+    server: RunningSimServer,
+    options: EtcdCallOptions,
     arrive: (action: () => void) => void,
   ) {
     this.#cluster = cluster;
@@ -179,11 +179,11 @@ export class MemoryCall {
   }
 
   /** Whether a watch may have lost its changes: to a snapshot from the leader, or to the limit of the history. */
-  get hasSetback(): boolean {
+  get mayHaveLostHistory(): boolean {
     return this.#server.machine.setbacks > this.#setbacksBefore;
   }
 
-  begin({ method, body }: EtcdRequest): void {
+  begin({ method, body }: SimEtcdRequest): void {
     this.#path = pathOf(method);
     this.#options.caller?.arrived(this.#server.machine.appliedIndex);
     const serve = defined(this.#server.services.methods.get(this.#path), method);
@@ -239,13 +239,13 @@ export class MemoryCall {
 
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     if (this.isOver) return release?.();
-    this.send(prefixOf(byteLength));
+    this.send(lengthPrefixOf(byteLength));
     this.record.countSent(byteLength);
-    if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#planPiece();
+    if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#scheduleNextChunk();
   }
 
   reply(message: Uint8Array): void {
-    this.send(prefixOf(message.length));
+    this.send(lengthPrefixOf(message.length));
     this.send(message);
     this.end();
   }
@@ -273,13 +273,13 @@ export class MemoryCall {
   sendHeaders(): void {}
 
   /** Schedules the next chunk of a long message. Chunks are produced lazily, so the store may change between them. */
-  #planPiece(): void {
+  #scheduleNextChunk(): void {
     const { random, timeline } = this.#cluster;
-    const delayUs = Math.max(random.skewed(1, MAX_PIECE_US), this.readsFromUs - timeline.nowUs);
+    const delayUs = Math.max(random.skewed(1, MAX_CHUNK_DELAY_US), this.readsFromUs - timeline.nowUs);
     this.#server.process.input(delayUs, () => {
       try {
-        const piece = this.#queue[0]?.pieces.next();
-        if (piece?.done === false) this.#write(piece.value);
+        const chunk = this.#queue[0]?.pieces.next();
+        if (chunk?.done === false) this.#write(chunk.value);
         else this.#queue.shift()?.release?.();
       } catch (error) {
         const known = callErrorOf(error);
@@ -288,7 +288,7 @@ export class MemoryCall {
         this.#dropQueue();
         return this.cancel();
       }
-      if (this.#queue.length > 0) this.#planPiece();
+      if (this.#queue.length > 0) this.#scheduleNextChunk();
       else if (this.#unread.length <= MAX_UNREAD) this.input((handler) => handler.drained());
     });
   }
@@ -297,32 +297,32 @@ export class MemoryCall {
     for (const { release } of this.#queue.splice(0)) release?.();
   }
 
-  #write(piece: Uint8Array): void {
-    let bytes: Buffer = Buffer.concat([this.#partial, piece]);
+  #write(chunk: Uint8Array): void {
+    let bytes: Buffer = Buffer.concat([this.#partial, chunk]);
     while (bytes.length >= PREFIX_BYTES) {
       const end = PREFIX_BYTES + bytes.readUInt32BE(1);
       if (end > bytes.length) break;
-      this.#respond(new Fields(bytes.subarray(PREFIX_BYTES, end)));
+      this.#respond(new ProtoFields(bytes.subarray(PREFIX_BYTES, end)));
       bytes = bytes.subarray(end);
     }
     this.#partial = bytes;
   }
 
-  #respond(message: Fields): void {
+  #respond(message: ProtoFields): void {
     if (this.#chunks !== null) this.#chunks += message.bytes(1);
-    const response = this.#chunks === null ? message : new Fields(Buffer.from(this.#chunks, "latin1"));
+    const response = this.#chunks === null ? message : new ProtoFields(Buffer.from(this.#chunks, "latin1"));
     // Only the last chunk has a header.
     if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
     // Report a violation directly: if it were thrown, the service would treat it as its own internal error.
     try {
-      if (!WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
+      if (!METHODS_WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
       this.#post(this.#options.onSent(response, this));
     } catch (error) {
       this.#cluster.fail(error);
     }
   }
 
-  #checkHeader(response: Fields): void {
+  #checkHeader(response: ProtoFields): void {
     const { node, machine } = this.#server;
     const { id } = node.status();
     const { memberId, revision } = headerOf(response);

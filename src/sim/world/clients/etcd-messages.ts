@@ -4,57 +4,57 @@ import { encodeMessage, type Field } from "../../../base/protobuf/message-writer
 import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
-import type { Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { Rpc } from "../../../net/wire/rpc.ts";
 
-export interface EtcdRequest {
+export interface SimEtcdRequest {
   /** The method, as "Service/Method". */
   readonly method: string;
   readonly body: Buffer;
   /** The decoded operation, for requests of the KV service. */
-  readonly operation?: Operation;
+  readonly operation?: KvOperation;
 }
 
-export function request(method: string, ...fields: readonly Field[]): EtcdRequest {
+export function request(method: string, ...fields: readonly Field[]): SimEtcdRequest {
   return { method, body: encodeMessage(fields) };
 }
 
 /** Returns a request for a method of raft.proto. */
-export function nativeRequest<Query, Answer>(rpc: Rpc<Query, Answer>, query: Query): EtcdRequest {
+export function nativeRequest<Query, Answer>(rpc: Rpc<Query, Answer>, query: Query): SimEtcdRequest {
   return { method: rpc.path.slice(1), body: rpc.requestSerialize(query) };
 }
 
 /** Returns a field that is a message. */
-export function nested(number: number, ...fields: readonly Field[]): Field {
+export function nestedField(number: number, ...fields: readonly Field[]): Field {
   return [number, encodeMessage(fields)];
 }
 
 /** Returns the fields `key` and `range_end`. */
-export function rangeFields(range: KeyRange, keyField = 1, endField = 2): readonly Field[] {
+export function keyRangeFields(range: KeyRange, keyField = 1, endField = 2): readonly Field[] {
   return [
     [keyField, range.start],
     [endField, onlyKeyOf(range) === null ? (range.end ?? "\0") : ""],
   ];
 }
 
-export function compact(revision: Revision): EtcdRequest {
+export function compactionRequest(revision: Revision): SimEtcdRequest {
   return request("KV/Compact", [1, revision]);
 }
 
-export function grant(lease: LeaseId, ttlSeconds: number): EtcdRequest {
+export function leaseGrantRequest(lease: LeaseId, ttlSeconds: number): SimEtcdRequest {
   return request("Lease/LeaseGrant", [1, ttlSeconds], [2, lease]);
 }
 
-export function keepAlive(lease: LeaseId): EtcdRequest {
+export function leaseKeepAliveRequest(lease: LeaseId): SimEtcdRequest {
   return request("Lease/LeaseKeepAlive", [1, lease]);
 }
 
-export function revoke(lease: LeaseId): EtcdRequest {
+export function leaseRevokeRequest(lease: LeaseId): SimEtcdRequest {
   return request("Lease/LeaseRevoke", [1, lease]);
 }
 
 /** A response, or a message in one. A field that is left out reads as 0 or "". */
-export class Fields {
+export class ProtoFields {
   readonly #cursor: MessageCursor;
 
   constructor(message: Buffer | MessageCursor) {
@@ -88,10 +88,10 @@ export class Fields {
     return found;
   }
 
-  messages(field: number): readonly Fields[] {
-    const found: Fields[] = [];
+  messages(field: number): readonly ProtoFields[] {
+    const found: ProtoFields[] = [];
     for (const cursor = this.#start(); cursor.find(bytesTag(field));)
-      found.push(new Fields(cursor.message()));
+      found.push(new ProtoFields(cursor.message()));
     return found;
   }
 
@@ -101,12 +101,12 @@ export class Fields {
   }
 }
 
-export function headerOf(response: Fields): { readonly memberId: number; readonly revision: Revision } {
+export function headerOf(response: ProtoFields): { readonly memberId: number; readonly revision: Revision } {
   const [header] = response.messages(1);
   return { memberId: header?.integer(2) ?? 0, revision: header?.integer(3) ?? 0 };
 }
 
-export function keyValueOf(pair: Fields): KeyValue {
+export function keyValueOf(pair: ProtoFields): KeyValue {
   return {
     key: pair.bytes(1),
     createRevision: pair.integer(2),
@@ -118,6 +118,6 @@ export function keyValueOf(pair: Fields): KeyValue {
 }
 
 /** Returns the TTL in a lease response. In a LeaseKeepAliveResponse, 0 means that the lease has ended. */
-export function secondsOf(response: Fields): number {
+export function leaseTtlOf(response: ProtoFields): number {
   return response.integer(3);
 }

@@ -1,14 +1,14 @@
 import type { Random } from "../../../base/random.ts";
 import type { RoutedCall } from "../../../engine/kv/commands/command.ts";
 import { CallIds } from "../../../routing/call-ids.ts";
-import type { SimCall } from "./client-call.ts";
+import type { SimClientRequest } from "./client-call.ts";
 
 export interface NumberedCall {
   readonly routed: RoutedCall;
   /** Records that the call will not be sent again. */
   readonly finished: () => void;
   /** Records that `call`, which has this number, was answered. */
-  readonly answered: (call: SimCall) => void;
+  readonly answered: (call: SimClientRequest) => void;
 }
 
 interface FrontendProcess {
@@ -19,23 +19,23 @@ interface FrontendProcess {
 /** A frontend that several clients share. It gives a number to each of their calls, and is restarted now and then. */
 export class SimFrontend {
   readonly #random: Random;
-  readonly #restart: number;
+  readonly #restartChance: number;
   readonly #nextRouterId: () => number;
   #process: FrontendProcess;
   /** The calls that were answered, by "routerId/routerCall". */
-  readonly #answered = new Map<string, SimCall>();
+  readonly #answered = new Map<string, SimClientRequest>();
 
   /** `restart` is the probability of a restart before a call. `nextRouterId` never returns an id twice. */
   constructor(random: Random, restart: number, nextRouterId: () => number) {
     this.#random = random;
-    this.#restart = restart;
+    this.#restartChance = restart;
     this.#nextRouterId = nextRouterId;
     this.#process = this.#start();
   }
 
   /** Returns the number of a new call. Calls from before a restart keep theirs. */
-  number(): NumberedCall {
-    if (this.#random.chance(this.#restart)) this.#process = this.#start();
+  numberCall(): NumberedCall {
+    if (this.#random.chance(this.#restartChance)) this.#process = this.#start();
     const { routerId, ids } = this.#process;
     const { routerCall, pending } = ids.next();
     const finished = (): void => ids.finished({ routerId, routerCall, pending });
@@ -50,7 +50,7 @@ export class SimFrontend {
   }
 
   /** Returns the oldest call that had no answer when `call` got its number, if it has been answered since; or null. */
-  answeredSince(call: SimCall): SimCall | null {
+  answeredSince(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;
     const { routed } = call.kind === "put" ? call.command : call;
     return this.#answered.get(`${routed?.routerId}/${routed?.pending}`) ?? null;

@@ -6,31 +6,31 @@ import { hashOfEntries, hashOfKeys } from "../../model/key-hash.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
 import { headerOf, request } from "./etcd-messages.ts";
-import { operate, write } from "./judged-calls.ts";
+import { checkedOperation, checkedWrite } from "./judged-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
 import { readFeed } from "./feed-reader.ts";
-import { readPast } from "./history-calls.ts";
+import { queryHistoryOrSizes } from "./history-calls.ts";
 
 const MAX_PAUSE_US = 200_000;
-const COMPACTIONS = 0.1;
-const HASHES = 0.1;
+const COMPACTION_CHANCE = 0.1;
+const HASH_CHANCE = 0.1;
 
 /** Reads keys at old revisions, their history and the log feed, and compacts or asks for their hash now and then. */
-export async function readHistory(client: DirectClient): Promise<void> {
+export async function runHistoryReader(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
     readFeed(client);
-    readPast(client).catch(client.cluster.fail);
+    queryHistoryOrSizes(client).catch(client.cluster.fail);
     const revision = operations.revision();
-    if (random.chance(COMPACTIONS)) await write(client, { kind: "compact", revision });
-    else if (random.chance(HASHES)) await hash(client, random.pick([0, revision]));
-    else await operate(client, { ...operations.range(), revision });
+    if (random.chance(COMPACTION_CHANCE)) await checkedWrite(client, { kind: "compact", revision });
+    else if (random.chance(HASH_CHANCE)) await checkHashKv(client, random.pick([0, revision]));
+    else await checkedOperation(client, { ...operations.range(), revision });
   }
 }
 
 /** Checks HashKV at revision `wanted` against the model. 0 means the server's own revision, which may lag. */
-async function hash(client: DirectClient, wanted: Revision): Promise<void> {
+async function checkHashKv(client: DirectClient, wanted: Revision): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const answer = await client.call(request("Maintenance/HashKV", [1, wanted]), { wanted });
   if (answer === null) return;

@@ -1,5 +1,5 @@
 /** Calls of the services History and Sizes. Each answer must have exactly what the model shows to its user (rules H1 to H4). */
-import type { Change, ChangesPage } from "../../../engine/kv/history/history-types.ts";
+import type { HistoryChange, ChangesPage } from "../../../engine/kv/history/history-types.ts";
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { CHANGES, MOMENT } from "../../../net/wire/history-codec.ts";
@@ -7,9 +7,9 @@ import type { Rpc } from "../../../net/wire/rpc.ts";
 import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
 import { check } from "../../checks/violation.ts";
 import { contains } from "../../model/key-history.ts";
-import { authorAt, changesFor, childrenFor, sumOf } from "../../model/past.ts";
-import { covers, isRoot, permitted } from "../../model/rights.ts";
-import type { Users } from "../../model/users.ts";
+import { authorAt, changesFor, childrenFor, sumSizes } from "../../model/past.ts";
+import { covers, isRoot, permittedRanges } from "../../model/rights.ts";
+import type { ModelUsers } from "../../model/users.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
 import { nativeRequest } from "./etcd-messages.ts";
@@ -20,7 +20,10 @@ const MAX_PAGES = 5;
 /** Returns the name under which the client calls now. */
 type UserOf = () => string;
 
-export async function readPast(client: DirectClient, userOf: UserOf = () => "root"): Promise<void> {
+export async function queryHistoryOrSizes(
+  client: DirectClient,
+  userOf: UserOf = () => "root",
+): Promise<void> {
   const range = new RandomOperations(client.cluster).anyRange();
   if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await readMoment(client);
   else if (client.cluster.random.chance(0.35)) await readSizes(client, userOf(), range);
@@ -42,15 +45,15 @@ async function ask<Query extends object, Answer>(
   return null;
 }
 
-interface Sight {
+interface KeyVisibility {
   readonly isFull: boolean;
   readonly isPartial: boolean;
   readonly isVisible: (key: string) => boolean;
 }
 
-function sightOf(users: Users, user: string, range: KeyRange): Sight {
+function visibilityFor(users: ModelUsers, user: string, range: KeyRange): KeyVisibility {
   const isFull = !users.isEnabled || isRoot(users, user);
-  const ranges = isFull ? [range] : permitted(users, user, "read");
+  const ranges = isFull ? [range] : permittedRanges(users, user, "read");
   return {
     isFull,
     isPartial: !covers(ranges, range),
@@ -72,7 +75,7 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
     limit: random.pick([0, 1, 2, 7]),
   };
   const [before, user] = [model.present, userOf()];
-  const found: Change[] = [];
+  const found: HistoryChange[] = [];
   let [first, cursor]: [ChangesPage | null, string] = [null, ""];
   const hasChanged = (): boolean =>
     model.present.users !== before.users || model.compactedRevision !== before.compactedRevision;
@@ -88,8 +91,8 @@ async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange
     first ??= page;
     found.push(...page.changes);
     const all = changesFor(model.history, query, first);
-    const isRightFor = (users: Users): boolean => {
-      const { isFull, isPartial, isVisible } = sightOf(users, user, range);
+    const isRightFor = (users: ModelUsers): boolean => {
+      const { isFull, isPartial, isVisible } = visibilityFor(users, user, range);
       const expected = all.filter(({ key }) => isVisible(key));
       return (
         page.isPartial === isPartial &&
@@ -164,7 +167,7 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
   const children = found.children.map(({ name, size }) => ({ name, size }));
   const isRight = model.pointsFrom(index).some((point) => {
     if (point.revision !== found.revision) return false;
-    const { isPartial, isVisible } = sightOf(point.users, user, within);
+    const { isPartial, isVisible } = visibilityFor(point.users, user, within);
     const all = childrenFor(model.history, query, point, isVisible);
     const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
     // A server may list fewer children than the limit if their names are long, but must list at least one.
@@ -173,9 +176,9 @@ async function readSizes(client: DirectClient, user: string, range: KeyRange): P
       { ...found, children },
       {
         revision: point.revision,
-        total: sumOf(all.map(({ size }) => size)),
+        total: sumSizes(all.map(({ size }) => size)),
         children: listed,
-        others: sumOf(others.map(({ size }) => size)),
+        others: sumSizes(others.map(({ size }) => size)),
         otherChildren: others.length,
         partial: isPartial,
       },

@@ -1,6 +1,6 @@
 /** Calls whose whole answer, or error, must be the one that the model gives at some moment between the request and the answer. */
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
-import type { Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { check } from "../../checks/violation.ts";
 import {
@@ -15,29 +15,40 @@ import { plainPut } from "../../model/store-model.ts";
 import { authRequest } from "./auth-messages.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
-import { compact, grant, headerOf, revoke, type EtcdRequest, type Fields } from "./etcd-messages.ts";
+import {
+  compactionRequest,
+  leaseGrantRequest,
+  headerOf,
+  leaseRevokeRequest,
+  type SimEtcdRequest,
+  type ProtoFields,
+} from "./etcd-messages.ts";
 import { operationRequest, readResponse } from "./operation-messages.ts";
 
-type Answer = Fields | GrpcError | null;
+type Answer = ProtoFields | GrpcError | null;
 
 /** Sends any operation of the service KV. */
-export async function operate(client: DirectClient, operation: Operation): Promise<void> {
+export async function checkedOperation(client: DirectClient, operation: KvOperation): Promise<void> {
   if (changesKeyTwice(operation)) {
     const answer = await client.call(operationRequest(operation), operation);
-    judge(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
+    checkAnswer(operation, operation.kind, answer, () => ["duplicate key given in txn request"]);
   } else if (operation.kind === "range" || leavesOf(operation).every(({ kind }) => kind === "range")) {
-    await read(client, operation, operationRequest(operation));
-  } else await write(client, { kind: "operation", operation });
+    await checkedRead(client, operation, operationRequest(operation));
+  } else await checkedWrite(client, { kind: "operation", operation });
 }
 
 /** Sends `request`, which encodes the read-only `operation`, and checks the response against the model. */
-export async function read(client: DirectClient, operation: Operation, request: EtcdRequest): Promise<void> {
+export async function checkedRead(
+  client: DirectClient,
+  operation: KvOperation,
+  request: SimEtcdRequest,
+): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
   const [first, compactedBefore] = isSerializable(operation)
     ? [1, 0]
     : [model.revision, model.compactedRevision];
   const answer = await client.call(request, operation);
-  judge(operation, operation.kind, answer, function* () {
+  checkAnswer(operation, operation.kind, answer, function* () {
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {
       for (let revision = model.revision; revision >= first; revision--) {
@@ -54,18 +65,21 @@ export async function read(client: DirectClient, operation: Operation, request: 
   });
 }
 
-function namedRevision(operation: Operation): number {
+function namedRevision(operation: KvOperation): number {
   return (operation.kind === "range" && operation.revision) || Infinity;
 }
 
 /** Sends the request for a command. Resolves to the response; null if there is none. */
-export async function write(client: DirectClient, content: CommandContent): Promise<Fields | null> {
+export async function checkedWrite(
+  client: DirectClient,
+  content: CommandContent,
+): Promise<ProtoFields | null> {
   const request = requestOf(content);
   if (request === null) throw new TypeError(`no request is a ${content.kind}`);
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   const answer = await client.call(request, content);
-  judge(content, content.kind === "operation" ? content.operation.kind : null, answer, function* () {
+  checkAnswer(content, content.kind === "operation" ? content.operation.kind : null, answer, function* () {
     for (const { command, outcome } of entries.slice(first)) {
       const logged = requestOf(command);
       if (logged?.method === request.method && logged.body.equals(request.body)) yield outcome;
@@ -74,7 +88,7 @@ export async function write(client: DirectClient, content: CommandContent): Prom
   return answer instanceof GrpcError ? null : answer;
 }
 
-function requestOf(command: CommandContent): EtcdRequest | null {
+function requestOf(command: CommandContent): SimEtcdRequest | null {
   switch (command.kind) {
     case "put":
       return operationRequest(plainPut(command));
@@ -83,19 +97,19 @@ function requestOf(command: CommandContent): EtcdRequest | null {
     case "auth":
       return authRequest(command.change);
     case "compact":
-      return compact(command.revision);
+      return compactionRequest(command.revision);
     case "grantLease":
-      return grant(command.lease, command.ttlSeconds);
+      return leaseGrantRequest(command.lease, command.ttlSeconds);
     case "revokeLease":
-      return revoke(command.lease);
+      return leaseRevokeRequest(command.lease);
     default:
       return null;
   }
 }
 
-function judge(
+function checkAnswer(
   asked: object,
-  kind: Operation["kind"] | null,
+  kind: KvOperation["kind"] | null,
   answer: Answer,
   possible: () => Iterable<ModelOutcome>,
 ): void {

@@ -1,8 +1,15 @@
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { check } from "../../checks/violation.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { Fields, grant, headerOf, keepAlive, request, secondsOf } from "./etcd-messages.ts";
-import { operate, write } from "./judged-calls.ts";
+import {
+  ProtoFields,
+  leaseGrantRequest,
+  headerOf,
+  leaseKeepAliveRequest,
+  request,
+  leaseTtlOf,
+} from "./etcd-messages.ts";
+import { checkedOperation, checkedWrite } from "./judged-calls.ts";
 
 /** The shortest lease TTL in the workload. At a `leaseSpeed` of 1, it is also the least that servers grant. */
 const SHORT_SECONDS = 2;
@@ -11,11 +18,11 @@ export const MAX_LEASE_US = LONG_SECONDS * 1_000_000;
 const MAX_KEYS = 3;
 const MAX_RENEWALS = 6;
 /** The share of the puts that give a key the new lease. The others take its lease away. */
-const LEASED = 0.8;
+const ATTACH_LEASE_CHANCE = 0.8;
 /** The share of the leases that the client revokes. It forgets the others. */
-const REVOKED = 0.4;
+const REVOKE_CHANCE = 0.4;
 /** The share of the leases whose id a server chooses. */
-const UNNAMED = 0.2;
+const AUTO_ID_CHANCE = 0.2;
 
 /**
  * Grants one lease after the other, puts keys with it, and renews it for a while. The client chooses among a few ids around
@@ -27,9 +34,9 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
   while (await client.sleep(random.skewed(1, 1_000_000))) {
     const ttlSeconds = random.pick([SHORT_SECONDS, SHORT_SECONDS + 1, LONG_SECONDS]) * settings.leaseSpeed;
     const chosen = random.pick([lease, lease, firstLease, -firstLease, firstLease + 2n ** 62n]);
-    const granted = random.chance(UNNAMED)
-      ? await grantUnnamed(client, ttlSeconds)
-      : await grantNamed(client, chosen, ttlSeconds);
+    const granted = random.chance(AUTO_ID_CHANCE)
+      ? await grantWithAutoId(client, ttlSeconds)
+      : await grantWithId(client, chosen, ttlSeconds);
     if (granted === null) continue;
     lease = granted;
     const success = Array.from({ length: random.int(1, MAX_KEYS) }, (_, n) => ({
@@ -37,37 +44,44 @@ export async function holdLeases(client: DirectClient, firstLease: LeaseId): Pro
       key: `lease-${firstLease}/${MAX_KEYS - n}`,
       // Include empty values, to test that they overwrite the previous value.
       value: random.chance(0.5) ? "" : `${lease}`,
-      lease: random.chance(LEASED) ? lease : NO_LEASE,
+      lease: random.chance(ATTACH_LEASE_CHANCE) ? lease : NO_LEASE,
       wantsFormer: random.chance(0.3),
     }));
-    await operate(client, { kind: "transaction", compare: [], success, failure: [] });
-    await use(client, lease);
-    if (!random.chance(REVOKED)) continue;
+    await checkedOperation(client, { kind: "transaction", compare: [], success, failure: [] });
+    await exerciseLease(client, lease);
+    if (!random.chance(REVOKE_CHANCE)) continue;
     // Sometimes do not wait, so that the next grant of this id can land between this revocation and the leader's
     // expiry.
-    const revoked = write(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
+    const revoked = checkedWrite(client, { kind: "revokeLease", lease }).catch(client.cluster.fail);
     if (random.chance(0.5)) await revoked;
   }
 }
 
-async function grantNamed(client: DirectClient, lease: LeaseId, ttlSeconds: number): Promise<LeaseId | null> {
-  const response = await write(client, { kind: "grantLease", lease, ttlSeconds });
+async function grantWithId(
+  client: DirectClient,
+  lease: LeaseId,
+  ttlSeconds: number,
+): Promise<LeaseId | null> {
+  const response = await checkedWrite(client, { kind: "grantLease", lease, ttlSeconds });
   if (response === null) return null;
-  check("Leases", response.bigInteger(2) === lease && secondsOf(response) === ttlSeconds, () => {
-    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${secondsOf(response)} s`;
+  check("Leases", response.bigInteger(2) === lease && leaseTtlOf(response) === ttlSeconds, () => {
+    return `lease ${lease} of ${ttlSeconds} s is granted as ${response.bigInteger(2)} of ${leaseTtlOf(response)} s`;
   });
   return lease;
 }
 
 /** Resolves to the id that a server has chosen; null if there is no response. */
-export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
+export async function grantWithAutoId(client: DirectClient, ttlSeconds: number): Promise<LeaseId | null> {
   const { entries } = client.cluster.checks.stateMachine.model;
   const first = entries.length;
   // Ask for 1 s instead of the minimum TTL, to check that servers round it up.
-  const answer = await client.call(grant(NO_LEASE, ttlSeconds === SHORT_SECONDS ? 1 : ttlSeconds), {
-    ttlSeconds,
-  });
-  if (!(answer instanceof Fields)) return null;
+  const answer = await client.call(
+    leaseGrantRequest(NO_LEASE, ttlSeconds === SHORT_SECONDS ? 1 : ttlSeconds),
+    {
+      ttlSeconds,
+    },
+  );
+  if (!(answer instanceof ProtoFields)) return null;
   const lease = answer.bigInteger(2);
   const isLogged = entries
     .slice(first)
@@ -75,14 +89,14 @@ export async function grantUnnamed(client: DirectClient, ttlSeconds: number): Pr
       ({ command }) =>
         command.kind === "grantLease" && command.lease === lease && command.ttlSeconds === ttlSeconds,
     );
-  check("Leases", isLogged && lease > 0n && secondsOf(answer) === ttlSeconds, () => {
-    return `a lease of ${ttlSeconds} s is granted as ${lease} of ${secondsOf(answer)} s, which is not in the log`;
+  check("Leases", isLogged && lease > 0n && leaseTtlOf(answer) === ttlSeconds, () => {
+    return `a lease of ${ttlSeconds} s is granted as ${lease} of ${leaseTtlOf(answer)} s, which is not in the log`;
   });
   return lease;
 }
 
 /** Renews a lease and asks about it, until it has ended or the client needs it no more. */
-async function use(client: DirectClient, lease: LeaseId): Promise<void> {
+async function exerciseLease(client: DirectClient, lease: LeaseId): Promise<void> {
   const { random } = client.cluster;
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Sometimes sleep past the TTL, to test renewals of expired leases.
@@ -96,10 +110,10 @@ async function use(client: DirectClient, lease: LeaseId): Promise<void> {
 export async function renew(client: DirectClient, lease: LeaseId): Promise<number | null> {
   const { leases } = client.cluster.checks;
   const sent = leases.now;
-  const answer = await client.call(keepAlive(lease), { lease });
-  if (!(answer instanceof Fields)) return null;
-  leases.renewed(answer.bigInteger(2), secondsOf(answer), sent);
-  return secondsOf(answer);
+  const answer = await client.call(leaseKeepAliveRequest(lease), { lease });
+  if (!(answer instanceof ProtoFields)) return null;
+  leases.checkRenewal(answer.bigInteger(2), leaseTtlOf(answer), sent);
+  return leaseTtlOf(answer);
 }
 
 /** Resolves to the seconds that the lease has left; null if there is no response. */
@@ -109,15 +123,19 @@ export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<
   const answer = await client.call(request("Lease/LeaseTimeToLive", [1, lease], [2, Number(wantsKeys)]), {
     lease,
   });
-  if (!(answer instanceof Fields)) return null;
-  const [seconds, keys] = [secondsOf(answer), answer.allBytes(5)];
-  checks.leases.told(lease, { seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null }, sent);
+  if (!(answer instanceof ProtoFields)) return null;
+  const [seconds, keys] = [leaseTtlOf(answer), answer.allBytes(5)];
+  checks.leases.checkTimeToLive(
+    lease,
+    { seconds, ttlSeconds: answer.integer(4), keys: wantsKeys ? keys : null },
+    sent,
+  );
   return seconds;
 }
 
 export async function listLeases(client: DirectClient): Promise<void> {
   const answer = await client.call(request("Lease/LeaseLeases"), {});
-  if (!(answer instanceof Fields)) return;
+  if (!(answer instanceof ProtoFields)) return;
   const leases = answer.messages(2).map((lease) => lease.bigInteger(1));
-  client.cluster.checks.leases.listed(leases, headerOf(answer).revision);
+  client.cluster.checks.leases.checkLeaseList(leases, headerOf(answer).revision);
 }

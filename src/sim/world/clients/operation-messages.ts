@@ -2,9 +2,16 @@
 import { byteStringOf } from "../../../base/byte-string.ts";
 import { unreachable } from "../../../base/assert.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
-import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { EMPTY_RESPONSE, type ModelResponse } from "../../model/evaluation.ts";
-import { headerOf, keyValueOf, nested, rangeFields, type EtcdRequest, type Fields } from "./etcd-messages.ts";
+import {
+  headerOf,
+  keyValueOf,
+  nestedField,
+  keyRangeFields,
+  type SimEtcdRequest,
+  type ProtoFields,
+} from "./etcd-messages.ts";
 
 /** The kinds of operations, ordered by their field numbers in RequestOp and ResponseOp, from 1. */
 const KINDS = ["range", "put", "delete", "transaction"] as const;
@@ -21,15 +28,15 @@ export const SORT_TARGETS = ["key", "version", "createRevision", "modRevision", 
 export const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 export const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
-export function operationRequest(operation: Operation): EtcdRequest {
+export function operationRequest(operation: KvOperation): SimEtcdRequest {
   return { method: METHODS[operation.kind], body: encodeMessage(fieldsOf(operation)), operation };
 }
 
-function fieldsOf(operation: Operation): readonly Field[] {
+function fieldsOf(operation: KvOperation): readonly Field[] {
   switch (operation.kind) {
     case "range":
       return [
-        ...rangeFields(operation.range),
+        ...keyRangeFields(operation.range),
         [3, operation.limit],
         [4, operation.revision],
         [5, ORDERS.indexOf(operation.order)],
@@ -52,35 +59,35 @@ function fieldsOf(operation: Operation): readonly Field[] {
         [6, Number(operation.lease === null)],
       ];
     case "delete":
-      return [...rangeFields(operation.range), [3, Number(operation.wantsFormer)]];
+      return [...keyRangeFields(operation.range), [3, Number(operation.wantsFormer)]];
     case "transaction":
       return [
         ...operation.compare.map(comparisonField),
-        ...operation.success.map((each) => nested(2, operationField(each))),
-        ...operation.failure.map((each) => nested(3, operationField(each))),
+        ...operation.success.map((each) => nestedField(2, operationField(each))),
+        ...operation.failure.map((each) => nestedField(3, operationField(each))),
       ];
     default:
       return unreachable(operation);
   }
 }
 
-function operationField(operation: Operation): Field {
-  return nested(1 + KINDS.indexOf(operation.kind), ...fieldsOf(operation));
+function operationField(operation: KvOperation): Field {
+  return nestedField(1 + KINDS.indexOf(operation.kind), ...fieldsOf(operation));
 }
 
-function comparisonField({ range, field, relation, operand }: Comparison): Field {
+function comparisonField({ range, field, relation, operand }: TxnComparison): Field {
   const target = COMPARE_TARGETS.indexOf(field);
-  return nested(
+  return nestedField(
     1,
     [1, RELATIONS.indexOf(relation)],
     [2, target],
     [4 + target, typeof operand === "object" ? byteStringOf(operand) : operand],
-    ...rangeFields(range, 3, 64),
+    ...keyRangeFields(range, 3, 64),
   );
 }
 
 /** Decodes a response into the model's form. If `kind` is null, only the header is read. */
-export function readResponse(kind: Operation["kind"] | null, fields: Fields): ModelResponse {
+export function readResponse(kind: KvOperation["kind"] | null, fields: ProtoFields): ModelResponse {
   const response = { ...EMPTY_RESPONSE, revision: headerOf(fields).revision };
   switch (kind) {
     case null:

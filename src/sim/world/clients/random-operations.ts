@@ -4,12 +4,12 @@ import type { Random } from "../../../base/random.ts";
 import { keysWithPrefix, singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-version.ts";
 import type {
-  Comparison,
+  TxnComparison,
   DeleteOperation,
-  Operation,
+  KvOperation,
   PutOperation,
   RangeOperation,
-  Transaction,
+  TxnOperation,
 } from "../../../engine/kv/txn/transaction.ts";
 import { changesKeyTwice } from "../../model/evaluation.ts";
 import type { StoreModel } from "../../model/store-model.ts";
@@ -111,13 +111,13 @@ export class RandomOperations {
   }
 
   /** Returns a transaction that puts this share of the keys. */
-  fill(share: number): Transaction {
+  fill(share: number): TxnOperation {
     const keys = this.#random.shuffle(this.#random.some(RANGE_KEYS, share));
     return { kind: "transaction", compare: [], success: keys.map((key) => this.put(key, 0.2)), failure: [] };
   }
 
   /** Returns a transaction that reads all keys and deletes some. Its response is too large to be cached for retries. */
-  exchange(): Transaction {
+  readAndDelete(): TxnOperation {
     const reads = [this.range(), this.range()].map(({ order, sortBy, serializable }) =>
       Object.assign(plainRange(ALL_RANGE_KEYS), { order, sortBy, serializable }),
     );
@@ -156,7 +156,7 @@ export class RandomOperations {
   }
 
   /** Returns a random transaction. A few are invalid on purpose, because they change a key twice. */
-  transaction(mayWrite: boolean): Transaction {
+  transaction(mayWrite: boolean): TxnOperation {
     for (;;) {
       const transaction = this.#transaction(mayWrite, 0);
       if (!changesKeyTwice(transaction) || this.#random.chance(0.1)) return transaction;
@@ -164,15 +164,15 @@ export class RandomOperations {
   }
 
   /** Returns a slow transaction: it compares the values of all RANGE_KEYS `times` times, then puts one key. */
-  scan(times: number): Transaction {
+  scan(times: number): TxnOperation {
     const comparison = { range: ALL_RANGE_KEYS, field: "value", relation: "notEqual", operand: "x" } as const;
     const compare = Array.from({ length: times }, () => comparison);
     return { kind: "transaction", compare, success: [this.put()], failure: [] };
   }
 
-  #transaction(mayWrite: boolean, nesting: number): Transaction {
+  #transaction(mayWrite: boolean, nesting: number): TxnOperation {
     const random = this.#random;
-    const operation = (): Operation => {
+    const operation = (): KvOperation => {
       if (nesting < MAX_NESTING && random.chance(0.15)) return this.#transaction(mayWrite, nesting + 1);
       if (!mayWrite || random.chance(0.4)) return this.range();
       return random.chance(0.7) ? this.put() : this.delete();
@@ -185,7 +185,7 @@ export class RandomOperations {
     };
   }
 
-  #comparison(): Comparison {
+  #comparison(): TxnComparison {
     const random = this.#random;
     const range = random.chance(0.3) ? singleKey(random.pick(RANGE_KEYS)) : this.anyRange();
     const [field, relation] = [random.pick(COMPARE_TARGETS), random.pick(RELATIONS)];

@@ -1,12 +1,12 @@
 import type { DirectClient } from "./direct-client.ts";
-import { operate, read, write } from "./judged-calls.ts";
+import { checkedOperation, checkedRead, checkedWrite } from "./judged-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
 
 const MAX_PAUSE_US = 300_000;
 /** The longest delay between a write and its concurrent calls. Most delays are short, so that they arrive while it is applied. */
 const MAX_DELAY_US = 30_000;
-const COMPACTIONS = 0.1;
+const COMPACTION_CHANCE = 0.1;
 
 /** Sends random writes with concurrent reads and compactions. Each response must reflect a single revision (rules G8, G9). */
 export async function changeRanges(client: DirectClient): Promise<void> {
@@ -16,13 +16,13 @@ export async function changeRanges(client: DirectClient): Promise<void> {
     if (await client.sleep(random.skewed(1, MAX_DELAY_US))) await call();
   };
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
-    const compacts = random.chance(COMPACTIONS);
+    const compacts = random.chance(COMPACTION_CHANCE);
     // The compaction makes the servers move the values that the scan reads.
     const change = compacts
-      ? () => operate(client, operations.scan(random.int(1, 4)))
+      ? () => checkedOperation(client, operations.scan(random.int(1, 4)))
       : () => writeSome(client, operations);
     await Promise.all([
-      compacts && write(client, { kind: "compact", revision: operations.revision() }),
+      compacts && checkedWrite(client, { kind: "compact", revision: operations.revision() }),
       soon(change),
       soon(() => readSome(client, operations)),
       soon(() => readSome(client, operations)),
@@ -38,13 +38,13 @@ export function writeSome(client: DirectClient, operations: RandomOperations): P
     () => operations.transaction(true),
     () => operations.transaction(true),
   ]);
-  return operate(client, draw());
+  return checkedOperation(client, draw());
 }
 
 export function readSome(client: DirectClient, operations: RandomOperations): Promise<void> {
   const { random } = client.cluster;
-  if (random.chance(0.4)) return operate(client, operations.transaction(false));
-  if (random.chance(0.7)) return operate(client, operations.range());
+  if (random.chance(0.4)) return checkedOperation(client, operations.transaction(false));
+  if (random.chance(0.7)) return checkedOperation(client, operations.range());
   const streamed = { ...operations.range(), ...NO_BOUNDS, order: "none" } as const;
-  return read(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
+  return checkedRead(client, streamed, { ...operationRequest(streamed), method: "KV/RangeStream" });
 }

@@ -1,34 +1,34 @@
 /** One stream of a client with its watches. Everything that it gets is compared with the model. */
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
-import { ExpectedEvents, type WatchEvent } from "../../checks/expected-events.ts";
+import { ExpectedEvents, type ReceivedWatchEvent } from "../../checks/expected-events.ts";
 import { check } from "../../checks/violation.ts";
 import type { SimCluster } from "../cluster.ts";
 import { EtcdCall } from "./etcd-call.ts";
 import type { SimServer } from "../server.ts";
 import {
-  cancellation,
-  creation,
+  watchCancelMessage,
+  watchCreateMessage,
   NO_WATCH,
   watchMessageOf,
   type WatchMessage,
-  type WatchOptions,
+  type SimWatchOptions,
 } from "./watch-messages.ts";
 
 /** A watch as its client knows it. It outlives connections. */
 export interface ClientWatch {
-  readonly options: WatchOptions;
+  readonly options: SimWatchOptions;
   /** The events that the watch must receive; null until the client knows its start revision. */
   expected: ExpectedEvents | null;
 }
 
 /** A watch on this stream. */
-interface Opened {
+interface StreamWatch {
   readonly watch: ClientWatch;
   readonly isFromNow: boolean;
   state: "requested" | "created" | "ended";
   mayBeCancelled: boolean;
   /** The events of the fragments so far. */
-  readonly fragments: WatchEvent[];
+  readonly fragments: ReceivedWatchEvent[];
   /** Whether the server has said that the watch has every change. */
   wasInStep: boolean;
 }
@@ -41,7 +41,7 @@ export class WatchConnection {
   readonly #cluster: SimCluster;
   readonly #record: (what: string, detail: unknown) => void;
   /** The watches on this stream, by watch id. */
-  readonly #opened = new Map<number, Opened>();
+  readonly #watches = new Map<number, StreamWatch>();
   /** How many of the requests so far the server must refuse. */
   #refusals = 0;
 
@@ -59,9 +59,9 @@ export class WatchConnection {
       { method: "Watch/Watch", body: this.#request(first) },
       {
         isUnary: false,
-        onSent: (response, { hasSetback }) => {
+        onSent: (response, { mayHaveLostHistory }) => {
           const message = watchMessageOf(response);
-          this.#sent(message, hasSetback);
+          this.#checkSent(message, mayHaveLostHistory);
           return () => this.#receive(message);
         },
         onError: ({ message }) => record("cannot watch", message),
@@ -71,7 +71,7 @@ export class WatchConnection {
 
   /** How many events have arrived of revisions that are incomplete. */
   get fragmentedEvents(): number {
-    return this.#opened.values().reduce((sum, { fragments }) => sum + fragments.length, 0);
+    return this.#watches.values().reduce((sum, { fragments }) => sum + fragments.length, 0);
   }
 
   add(watch: ClientWatch): void {
@@ -79,26 +79,26 @@ export class WatchConnection {
   }
 
   /** Asks for a watch of an empty range, or else with the id of another one. */
-  addInvalid(options: WatchOptions): void {
-    if (!isEmptyRange(options.range) && this.#opened.get(1)?.state !== "created") return;
+  addInvalid(options: SimWatchOptions): void {
+    if (!isEmptyRange(options.range) && this.#watches.get(1)?.state !== "created") return;
     this.#refusals += 1;
-    this.call.send(creation(1, options, 0));
+    this.call.send(watchCreateMessage(1, options, 0));
   }
 
   /** Cancels one of the watches. The client continues it on its next connection. */
   cancelOne(): void {
-    const [[id, opened] = []] = this.#cluster.random.shuffle([...this.#opened]);
+    const [[id, opened] = []] = this.#cluster.random.shuffle([...this.#watches]);
     if (id === undefined || opened === undefined) return;
     opened.mayBeCancelled = true;
-    this.call.send(cancellation(id));
+    this.call.send(watchCancelMessage(id));
   }
 
   #request(watch: ClientWatch): Buffer {
-    const { size } = this.#opened;
+    const { size } = this.#watches;
     const id = size < 2 ? size : FIRST_CHOSEN_ID + size;
     const from = watch.expected?.nextRevision ?? 0;
     const isFromNow = from === 0;
-    this.#opened.set(id, {
+    this.#watches.set(id, {
       watch,
       isFromNow,
       state: "requested",
@@ -107,12 +107,12 @@ export class WatchConnection {
       wasInStep: false,
     });
     this.#record("watches", { id, ...watch.options, from });
-    return creation(size < 2 ? 0 : id, watch.options, from);
+    return watchCreateMessage(size < 2 ? 0 : id, watch.options, from);
   }
 
   /** Checks that a watch which has caught up is not cancelled by compaction, because it pins its revision (rule W7). */
-  #sent({ kind, id }: WatchMessage, hasSetback: boolean): void {
-    for (const [openedId, opened] of this.#opened) {
+  #checkSent({ kind, id }: WatchMessage, hasSetback: boolean): void {
+    for (const [openedId, opened] of this.#watches) {
       const isTold = id === openedId || (id === NO_WATCH && opened.state === "created");
       if (!isTold) continue;
       if (kind === "progress" || (kind === "created" && opened.isFromNow)) opened.wasInStep = true;
@@ -134,11 +134,11 @@ export class WatchConnection {
       return check("Watches", this.#refusals >= 0, () => "a valid watch is refused");
     }
     if (kind === "progress" && id === NO_WATCH) {
-      for (const { state, watch } of this.#opened.values())
-        if (state === "created") watch.expected?.progressed(revision);
+      for (const { state, watch } of this.#watches.values())
+        if (state === "created") watch.expected?.checkProgress(revision);
       return;
     }
-    const opened = this.#opened.get(id);
+    const opened = this.#watches.get(id);
     // A deliberately duplicate id became valid, because the original watch ended first. Give up this connection.
     if (kind === "created" && opened?.state === "ended" && this.#refusals > 0) return this.call.close();
     check("Watches", opened !== undefined && isExpected(opened, message), () => {
@@ -147,7 +147,7 @@ export class WatchConnection {
     if (opened !== undefined) this.#update(opened, message);
   }
 
-  #update(opened: Opened, { kind, revision, events, isFragment }: WatchMessage): void {
+  #update(opened: StreamWatch, { kind, revision, events, isFragment }: WatchMessage): void {
     const { watch, fragments } = opened;
     opened.state = kind === "compacted" || kind === "cancelled" ? "ended" : "created";
     watch.expected ??= new ExpectedEvents(
@@ -156,14 +156,14 @@ export class WatchConnection {
       revision + 1,
     );
     fragments.push(...events);
-    if (kind === "events" && !isFragment) watch.expected.received(fragments.splice(0), revision);
-    else if (kind === "progress") watch.expected.progressed(revision);
+    if (kind === "events" && !isFragment) watch.expected.checkEvents(fragments.splice(0), revision);
+    else if (kind === "progress") watch.expected.checkProgress(revision);
     else if (kind === "compacted") watch.expected.compacted(revision);
   }
 }
 
 function isExpected(
-  { state, watch, mayBeCancelled, fragments }: Opened,
+  { state, watch, mayBeCancelled, fragments }: StreamWatch,
   { kind, isFragment }: WatchMessage,
 ): boolean {
   if (state !== (kind === "created" ? "requested" : "created")) return false;

@@ -1,10 +1,10 @@
 /** The messages of etcd's service Watch, as its client writes and reads them (proto/etcd/rpc.proto). */
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
-import type { WatchEvent, WatchFilter } from "../../checks/expected-events.ts";
-import { headerOf, keyValueOf, nested, rangeFields, type Fields } from "./etcd-messages.ts";
+import type { ReceivedWatchEvent, WatchFilter } from "../../checks/expected-events.ts";
+import { headerOf, keyValueOf, nestedField, keyRangeFields, type ProtoFields } from "./etcd-messages.ts";
 
-export interface WatchOptions extends WatchFilter {
+export interface SimWatchOptions extends WatchFilter {
   readonly wantsProgress: boolean;
   readonly mayBeSplit: boolean;
 }
@@ -13,13 +13,13 @@ export interface WatchOptions extends WatchFilter {
 export const NO_WATCH = -1;
 
 /** An encoded WatchProgressRequest. */
-export const PROGRESS: Buffer = encodeMessage([nested(3)]);
+export const PROGRESS: Buffer = encodeMessage([nestedField(3)]);
 
 /** Encodes a WatchCreateRequest. With `id` 0 the server picks the id. With `startRevision` 0 the watch starts now. */
-export function creation(id: number, options: WatchOptions, startRevision: Revision): Buffer {
+export function watchCreateMessage(id: number, options: SimWatchOptions, startRevision: Revision): Buffer {
   const filters = `${options.wantsPuts ? "" : "\x00"}${options.wantsDeletions ? "" : "\x01"}`;
   const fields: readonly Field[] = [
-    ...rangeFields(options.range),
+    ...keyRangeFields(options.range),
     [3, startRevision],
     [4, Number(options.wantsProgress)],
     [5, filters],
@@ -27,11 +27,11 @@ export function creation(id: number, options: WatchOptions, startRevision: Revis
     [7, id],
     [8, Number(options.mayBeSplit)],
   ];
-  return encodeMessage([nested(1, ...fields)]);
+  return encodeMessage([nestedField(1, ...fields)]);
 }
 
-export function cancellation(id: number): Buffer {
-  return encodeMessage([nested(2, [1, id])]);
+export function watchCancelMessage(id: number): Buffer {
+  return encodeMessage([nestedField(2, [1, id])]);
 }
 
 export interface WatchMessage {
@@ -39,12 +39,12 @@ export interface WatchMessage {
   readonly id: number;
   /** The compact revision if `kind` is "compacted", otherwise the header's revision. */
   readonly revision: Revision;
-  readonly events: readonly WatchEvent[];
+  readonly events: readonly ReceivedWatchEvent[];
   /** The next message has more of these events. */
   readonly isFragment: boolean;
 }
 
-export function watchMessageOf(response: Fields): WatchMessage {
+export function watchMessageOf(response: ProtoFields): WatchMessage {
   const events = response.messages(11).flatMap((event) =>
     event.messages(2).map((pair) => ({
       isDeletion: event.integer(1) !== 0,
@@ -61,7 +61,7 @@ export function watchMessageOf(response: Fields): WatchMessage {
   };
 }
 
-function noticeOf(response: Fields): WatchMessage["kind"] {
+function noticeOf(response: ProtoFields): WatchMessage["kind"] {
   const [isCreated, isCancelled] = [response.integer(3) !== 0, response.integer(4) !== 0];
   if (isCreated) return isCancelled ? "refused" : "created";
   if (!isCancelled) return "progress";

@@ -8,7 +8,7 @@ import { range, type SimCluster } from "../cluster.ts";
 import { RandomOperations } from "./random-operations.ts";
 import type { SimServer } from "../server.ts";
 import { WatchConnection, type ClientWatch } from "./watch-connection.ts";
-import { PROGRESS, type WatchOptions } from "./watch-messages.ts";
+import { PROGRESS, type SimWatchOptions } from "./watch-messages.ts";
 
 /** How long a connection lasts, at most. Most are shorter. */
 const MAX_CONNECTION_US = 2_000_000;
@@ -17,9 +17,9 @@ const MIN_CONNECTION_US = 100_000;
 const FRAGMENT_US = 250_000;
 const MAX_WATCHES = 4;
 /** How often a client begins a new watch, instead of continuing the last one. */
-const NEW_WATCHES = 0.1;
+const NEW_WATCH_CHANCE = 0.1;
 /** The probability, per connection, of each of these: stalling, cancelling a watch, and requesting an invalid one. */
-const UNUSUAL = 0.25;
+const MISBEHAVIOUR_CHANCE = 0.25;
 
 export class SimWatcher {
   readonly #id: number;
@@ -66,7 +66,7 @@ export class SimWatcher {
     const servers = this.reliableServers ?? this.#servers;
     const server = servers[this.#connections % servers.length] ?? this.#cluster.servers[0];
     this.#watches = this.#watches.map((watch) =>
-      isFree && random.chance(NEW_WATCHES) ? this.#newWatch() : watch,
+      isFree && random.chance(NEW_WATCH_CHANCE) ? this.#newWatch() : watch,
     );
     const [first = this.#newWatch(), ...others] = random.shuffle(this.#watches);
     const connection = new WatchConnection(this.#cluster, server, first, (what, detail) =>
@@ -82,9 +82,9 @@ export class SimWatcher {
     for (const watch of others) timeline.schedule(random.int(0, lastsUs / 2), () => connection.add(watch));
     // Request progress, which exposes a watch that drops events. Reconnecting would hide that by replaying the history.
     for (const share of [0.2, 0.8]) timeline.schedule(share * lastsUs, () => call.send(PROGRESS));
-    if (isFree && random.chance(UNUSUAL)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
-    if (isFree && random.chance(UNUSUAL)) sometime(() => connection.cancelOne());
-    if (random.chance(UNUSUAL)) sometime(() => connection.addInvalid(this.#options()));
+    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
+    if (isFree && random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.cancelOne());
+    if (random.chance(MISBEHAVIOUR_CHANCE)) sometime(() => connection.addInvalid(this.#options()));
     timeline.schedule(lastsUs, () => this.#end(connection, 0));
   }
 
@@ -115,7 +115,7 @@ export class SimWatcher {
     return { options, expected: start === 0 ? null : new ExpectedEvents(model, options, start) };
   }
 
-  #options(): WatchOptions {
+  #options(): SimWatchOptions {
     const { random, settings } = this.#cluster;
     const key = singleKey(`k${random.int(1, settings.keys)}`);
     const some = settings.rangeClients > 0 ? this.#operations.anyRange() : key;

@@ -17,7 +17,7 @@ const SLOW_MS = 3000;
 const RESEND_MS = 1000;
 const RESENDS = 10;
 
-export function nameOf(host: string): string {
+export function dnsNameOf(host: string): string {
   return host + DOMAIN;
 }
 

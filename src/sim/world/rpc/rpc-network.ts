@@ -3,7 +3,7 @@ import type { GrpcPort } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
-import type { Environment } from "../../environment.ts";
+import type { SimEnvironment } from "../../environment.ts";
 import type { SimProcess } from "../process.ts";
 import { AddressPlan } from "./address-plan.ts";
 
@@ -11,12 +11,12 @@ import { AddressPlan } from "./address-plan.ts";
 const CLOSE_GRACE_MS = 20;
 
 /** A process on the network. */
-export interface Endpoint {
+export interface RpcEndpoint {
   readonly host: string;
   readonly clock: SimProcess;
 }
 
-export interface OpenPort extends Endpoint {
+export interface SimPort extends RpcEndpoint {
   readonly address: string;
   readonly options: GrpcServerOptions;
   /** Callbacks that reset each connection when the port closes. */
@@ -24,7 +24,7 @@ export interface OpenPort extends Endpoint {
 }
 
 export interface ArrivedCall {
-  readonly caller: Endpoint;
+  readonly caller: RpcEndpoint;
   /** The host of the server that received the call. */
   readonly host: string;
   readonly connection: object;
@@ -34,10 +34,10 @@ export interface ArrivedCall {
 }
 
 export class RpcNetwork {
-  readonly environment: Environment;
+  readonly environment: SimEnvironment;
   readonly addresses: AddressPlan = new AddressPlan();
   /** The listening ports, by "machine:port". */
-  readonly ports: Map<string, OpenPort> = new Map();
+  readonly ports: Map<string, SimPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */
   readonly isCut: (from: string, to: string) => boolean;
   /** Called with the host of the caller, for each request and each response. */
@@ -48,14 +48,14 @@ export class RpcNetwork {
   /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
   readonly #forgottenAtUs = new Map<string, number>();
 
-  constructor(environment: Environment, isCut: RpcNetwork["isCut"]) {
+  constructor(environment: SimEnvironment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
     this.isCut = (from, to) =>
       from !== to && (isCut(from, to) || this.unreachable.get(from)?.includes(to) === true);
   }
 
-  newServer(owner: Endpoint, options: GrpcServerOptions): GrpcPort {
-    let open: OpenPort | null = null;
+  newServer(owner: RpcEndpoint, options: GrpcServerOptions): GrpcPort {
+    let open: SimPort | null = null;
     return {
       serve: () => {},
       drain: async () => {},
@@ -84,7 +84,7 @@ export class RpcNetwork {
   }
 
   /** Drops all further packets of the connections that a machine has now, as a firewall does that has lost its state. */
-  forget(host: string): void {
+  blackholeConnections(host: string): void {
     this.#forgottenAtUs.set(host, this.environment.timeline.nowUs);
   }
 

@@ -1,6 +1,6 @@
 import type { Clock } from "../../../base/clock.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
 import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
@@ -13,9 +13,9 @@ export const PAUSE_MS = 5;
 export const UNLIMITED_MEMORY: Partial<CallMemory> = {
   claim: () => true,
   releaseClaim: () => {},
-  keepArrival: () => {},
-  stepAside: () => {},
-  roomForAnswer: async () => {},
+  keepRequestMemory: () => {},
+  releaseRequestMemory: () => {},
+  waitForResponseMemory: async () => {},
 };
 
 export interface UnaryRequest {
@@ -78,14 +78,14 @@ export class ServedCall {
   }
 
   sendLong({ byteLength, pieces, release }: LongMessage): void {
-    this.send(prefixOf(byteLength));
+    this.send(lengthPrefixOf(byteLength));
     const rest = pieces[Symbol.iterator]();
     const sendRest = (): void => {
       this.orFail(() => {
-        for (let piece = rest.next(); piece.done !== true; piece = rest.next()) {
+        for (let chunk = rest.next(); chunk.done !== true; chunk = rest.next()) {
           // An empty chunk asks for a pause, for example until a damaged value is repaired.
-          if (piece.value.length === 0) return void this.clock.setTimer(PAUSE_MS, sendRest);
-          this.send(piece.value);
+          if (chunk.value.length === 0) return void this.clock.setTimer(PAUSE_MS, sendRest);
+          this.send(chunk.value);
         }
         this.#isSendingLong = false;
         this.end();

@@ -1,5 +1,5 @@
 import type { Content } from "../../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import { PREFIX_BYTES, lengthPrefixOf } from "../../../net/grpc/message.ts";
 import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
 import { PAUSE_MS, ServedCall } from "./served-call.ts";
 
@@ -20,7 +20,7 @@ export class ServedStream extends ServedCall {
   }
 
   override sendLong({ byteLength, pieces, release }: LongMessage): void {
-    this.send(prefixOf(byteLength));
+    this.send(lengthPrefixOf(byteLength));
     this.#add(pieces, release);
   }
 
@@ -44,10 +44,10 @@ export class ServedStream extends ServedCall {
   #flush(): void {
     this.orFail(() => {
       while (this.#queue[0] !== undefined && !this.isOver) {
-        const piece = this.#queue[0].rest.next();
-        if (piece.done === true) this.#queue.shift()?.release?.();
-        else if (piece.value.length === 0) return;
-        else this.#write(piece.value);
+        const chunk = this.#queue[0].rest.next();
+        if (chunk.done === true) this.#queue.shift()?.release?.();
+        else if (chunk.value.length === 0) return;
+        else this.#write(chunk.value);
       }
     });
     if (this.isOver) for (const { release } of this.#queue.splice(0)) release?.();

@@ -1,14 +1,14 @@
 /** A client's connection and its calls, without sockets and HTTP/2. Its latency is constant, so its messages stay in order. */
 import { ByteChain } from "../../../base/byte-chain.ts";
 import type { Clock, Timer } from "../../../base/clock.ts";
-import type { CallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
+import type { GrpcCallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import type { ClientConnection, ConnectDone, ConnectionUser } from "../../../net/grpc/client/connector.ts";
 import type { SharedContent } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { RPC } from "../../../net/methods.ts";
-import type { Endpoint, OpenPort, RpcNetwork } from "./rpc-network.ts";
+import type { RpcEndpoint, SimPort, RpcNetwork } from "./rpc-network.ts";
 import { ServedCall } from "./served-call.ts";
 import { ServedStream } from "./served-stream.ts";
 
@@ -30,12 +30,12 @@ export class SimCall {
   sentAtMs = Infinity;
   onEnd: () => void = () => {};
   readonly handler: ResponseHandler;
-  readonly options: CallOptions;
+  readonly options: GrpcCallOptions;
   readonly #timer: Timer;
   #request: Buffer | null = null;
   #transmit: ((request: Buffer) => void) | null = null;
 
-  constructor(clock: Clock, handler: ResponseHandler, options: CallOptions, onTimeout: () => void) {
+  constructor(clock: Clock, handler: ResponseHandler, options: GrpcCallOptions, onTimeout: () => void) {
     this.handler = handler;
     this.options = options;
     this.#timer = clock.setTimer(options.timeoutMs, () => {
@@ -87,11 +87,11 @@ export class SimConnection implements ClientConnection {
   awaitsAnswer = false;
   onClose: () => void = () => {};
   readonly #network: RpcNetwork;
-  readonly #owner: Endpoint;
+  readonly #owner: RpcEndpoint;
   readonly #ip: string;
   /** The machine that has the IP address; null: none has. */
   #host: string | null = null;
-  #port: OpenPort | null = null;
+  #port: SimPort | null = null;
   readonly #latencyUs: number;
   #madeAtUs = 0;
   readonly #calls = new Set<SimCall>();
@@ -100,7 +100,7 @@ export class SimConnection implements ClientConnection {
   /** Whether a message was dropped. All later ones are dropped too, because TCP delivers in order. */
   #hasGap = false;
 
-  constructor(network: RpcNetwork, owner: Endpoint, address: string, ip: string) {
+  constructor(network: RpcNetwork, owner: RpcEndpoint, address: string, ip: string) {
     this.address = address;
     this.remoteAddress = network.addresses.ipOf(owner.host);
     this.#network = network;
@@ -121,16 +121,16 @@ export class SimConnection implements ClientConnection {
       settle({ cause: "silent", detail: "no handshake in time" }),
     );
     this.onClose = () => settle({ cause: "refused", detail: REFUSED.message });
-    this.#knock(() => settle(null));
+    this.#sendSyn(() => settle(null));
     return this;
   }
 
-  #knock(onReady: () => void): void {
+  #sendSyn(onReady: () => void): void {
     if (this.isClosed) return;
     const { addresses, ports, environment, isCut } = this.#network;
     this.#host = addresses.hostAt(this.#ip);
     if (this.#host === null || isCut(this.#owner.host, this.#host))
-      return void this.#owner.clock.setTimer(SYN_MS, () => this.#knock(onReady));
+      return void this.#owner.clock.setTimer(SYN_MS, () => this.#sendSyn(onReady));
     this.#madeAtUs = environment.timeline.nowUs;
     this.#port = ports.get(`${this.#host}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#reset();
@@ -183,7 +183,7 @@ export class SimConnection implements ClientConnection {
   }
 
   /** Runs at the server. Returns null for a unary call. */
-  #serve(port: OpenPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
+  #serve(port: SimPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
     const reply = (action: () => void): void => {
       this.#network.onMessage(this.#owner.host);
       this.#toClient(() => void (call.isOver || action()));
@@ -213,13 +213,14 @@ export class SimConnection implements ClientConnection {
     return stream;
   }
 
-  #toServer(arrive: (port: OpenPort) => void): void {
+  #toServer(arrive: (port: SimPort) => void): void {
     const port = this.#port;
-    if (this.#carries()) port?.clock.input(this.#latencyUs, () => void (this.#carries() && arrive(port)));
+    if (this.#tryTransmit())
+      port?.clock.input(this.#latencyUs, () => void (this.#tryTransmit() && arrive(port)));
   }
 
   #toClient(arrive: () => void): void {
-    if (!this.#carries()) return;
+    if (!this.#tryTransmit()) return;
     const { clock } = this.#owner;
     clock.input(this.#latencyUs, () => {
       if (this.isClosed) return;
@@ -230,7 +231,7 @@ export class SimConnection implements ClientConnection {
   }
 
   /** Returns whether a message passes now. */
-  #carries(): boolean {
+  #tryTransmit(): boolean {
     if (this.#hasGap) return false;
     this.#hasGap = this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#madeAtUs);
     if (this.#hasGap) this.#owner.clock.setTimer(DEAD_CONNECTION_MS, () => this.close());

@@ -5,7 +5,7 @@ import { Peers } from "../../../net/dialing/peer.ts";
 import { Resolver } from "../../../net/dialing/resolver.ts";
 import type { ClientCall } from "../../../net/grpc/client/client-call.ts";
 import type { PeerUrls } from "../../../net/peer-urls.ts";
-import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
+import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimCall, SimConnection } from "./sim-connection.ts";
 
 /** The handshake timeout of a follower's idle connection to its leader, equal to the real one. */
@@ -13,12 +13,12 @@ const HOLD_HANDSHAKE_MS = 4000;
 
 /** The real dialer, with simulated connections and lookups. */
 export class SimDialer extends Dialer {
-  constructor(network: RpcNetwork, owner: Endpoint, urls: PeerUrls | null) {
+  constructor(network: RpcNetwork, owner: RpcEndpoint, urls: PeerUrls | null) {
     super(null, urls, NO_CREDENTIALS, networkOf(network, owner));
   }
 }
 
-function networkOf(network: RpcNetwork, owner: Endpoint): Network {
+function networkOf(network: RpcNetwork, owner: RpcEndpoint): Network {
   const { host, clock } = owner;
   return {
     clock,

@@ -7,7 +7,7 @@ import { createEngine } from "../../../server/engine.ts";
 import type { PeerUrls } from "../../../net/peer-urls.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
 import type { System } from "../../../server/system.ts";
-import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
+import type { RpcEndpoint, RpcNetwork } from "./rpc-network.ts";
 import { SimDialer } from "./sim-dialer.ts";
 
 export const PORT = 2380;
@@ -37,7 +37,7 @@ interface Storage extends Pick<System, "fileSystem"> {
 /** Returns the options that all simulated members have in common. */
 export function simulatedOptions(
   network: RpcNetwork,
-  owner: Endpoint,
+  owner: RpcEndpoint,
   storage: Storage,
   urls: PeerUrls | null,
   onLog: LogReader = null,
@@ -54,7 +54,7 @@ export function simulatedOptions(
 
 function simulatedSystem(
   network: RpcNetwork,
-  owner: Endpoint,
+  owner: RpcEndpoint,
   { fileSystem, freeBytes }: Storage,
   onLog: LogReader,
 ): System {

@@ -2,10 +2,10 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import Plot from "uplot";
 import type { MemberSeries } from "../../../net/wire/wire.ts";
 import type { ShownEvent } from "../events/journal.ts";
-import { formatMinute, formatMoment, formatTime } from "../format.ts";
+import { formatMinute, formatMoment, formatTimeOfDay } from "../format.ts";
 import { useRenderOn } from "../hooks.ts";
 import { choosePeriod, MINUTE_MS } from "./period.ts";
-import type { ChartKind, Line } from "./series.ts";
+import type { ChartKind, ChartLine } from "./series.ts";
 
 const DARK = matchMedia("(prefers-color-scheme: dark)");
 
@@ -21,7 +21,7 @@ const COLOURS = ["accent", "good", "warning", "text", "bad"];
 const DASHES = [[], [6, 3], [2, 2]];
 
 /** Hovering shows the events within this fraction of the time range around the pointer. */
-const NEAR = 0.01;
+const HOVER_FRACTION = 0.01;
 const MAX_NEAR_EVENTS = 4;
 
 interface ChartProps {
@@ -81,7 +81,9 @@ export function Chart(props: ChartProps) {
 
   const step = pointedAt ?? times.findLastIndex((timeMs) => timeMs <= (atMs ?? nowMs));
   const shownMs = times.at(step) ?? nowMs;
-  const near = events.filter(({ timeMs }) => Math.abs(timeMs - shownMs) <= NEAR * (nowMs - (times[0] ?? 0)));
+  const near = events.filter(
+    ({ timeMs }) => Math.abs(timeMs - shownMs) <= HOVER_FRACTION * (nowMs - (times[0] ?? 0)),
+  );
   return (
     <section class="card stack chart" aria-label={title}>
       <div class="row">
@@ -107,7 +109,7 @@ export function Chart(props: ChartProps) {
         <div class="card small near-events">
           {near.slice(0, MAX_NEAR_EVENTS).map(({ id, tone, timeMs, text }) => (
             <p key={id}>
-              <span class={tone}>{formatTime(timeMs)}</span> {text}
+              <span class={tone}>{formatTimeOfDay(timeMs)}</span> {text}
             </p>
           ))}
           {near.length > MAX_NEAR_EVENTS && <p class="muted">and {near.length - MAX_NEAR_EVENTS} more</p>}
@@ -117,7 +119,7 @@ export function Chart(props: ChartProps) {
   );
 }
 
-function dataOf(times: readonly number[], lines: readonly Line[]): Plot.AlignedData {
+function dataOf(times: readonly number[], lines: readonly ChartLine[]): Plot.AlignedData {
   return [[...times], ...lines.map(({ values }) => [...values])];
 }
 
@@ -160,7 +162,7 @@ function lineColour(at: number): string {
 }
 
 function styleOf(
-  lines: readonly Line[],
+  lines: readonly ChartLine[],
   { isLogarithmic, format }: ChartKind,
 ): Omit<Plot.Options, "width" | "height"> {
   const axis = { stroke: colour("muted"), font: "11px system-ui", ticks: { show: false } };

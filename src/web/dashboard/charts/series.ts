@@ -5,9 +5,9 @@ import { formatDuration, formatRate, formatRounded } from "../format.ts";
 import { memberName } from "../../../health/naming.ts";
 
 /** Charts end this long before now. Members take a sample every 5 seconds, so a more recent sum would lack some members. */
-const SETTLED_MS = 6000;
+const SAMPLE_DELAY_MS = 6000;
 
-export interface Line {
+export interface ChartLine {
   readonly label: string;
   /** One value per time step; null where nothing was measured. */
   readonly values: readonly (number | null)[];
@@ -21,54 +21,57 @@ export interface ChartKind {
   readonly format: (value: number) => string;
   /** Whether the y axis is logarithmic, so that spikes do not flatten all other values. */
   readonly isLogarithmic?: boolean;
-  readonly linesOf: (members: readonly MemberSeries[], times: readonly number[]) => readonly Line[];
+  readonly linesOf: (members: readonly MemberSeries[], times: readonly number[]) => readonly ChartLine[];
 }
 
 export const CHARTS: Readonly<Record<string, ChartKind>> = {
   Throughput: {
     about: "Successful calls of the cluster",
     format: formatRate,
-    linesOf: ofCluster({ Writes: rate("writes"), Reads: rate("reads") }),
+    linesOf: clusterWideLines({ Writes: rate("writes"), Reads: rate("reads") }),
   },
-  Errors: { about: "Calls that have failed", format: formatRate, linesOf: perMember(rate("errors")) },
+  Errors: { about: "Calls that have failed", format: formatRate, linesOf: perMemberLines(rate("errors")) },
   Latency: {
     about: "Reads and writes, also failed ones",
     format: formatDuration,
     isLogarithmic: true,
-    linesOf: ofCluster({ Mean: meanLatencyMs, "Highest p99": highestMs("latencyP99Us", "timedCalls") }),
+    linesOf: clusterWideLines({
+      Mean: meanLatencyMs,
+      "Highest p99": highestMs("latencyP99Us", "timedCalls"),
+    }),
   },
   Fsync: {
     about: "Highest p99 of syncing the log",
     format: formatDuration,
     isLogarithmic: true,
-    linesOf: perMember(highestMs("fsyncP99Us", "fsyncs")),
+    linesOf: perMemberLines(highestMs("fsyncP99Us", "fsyncs")),
   },
-  Calls: { about: "All calls of clients", format: formatRate, linesOf: perMember(rate("calls")) },
+  Calls: { about: "All calls of clients", format: formatRate, linesOf: perMemberLines(rate("calls")) },
   CPU: {
     about: "100 % is one core",
     format: (percent) => `${formatRounded(percent)} %`,
-    linesOf: perMember((points) => sum(points, "cpuUs") / sum(points, "durationMs") / 10),
+    linesOf: perMemberLines((points) => sum(points, "cpuUs") / sum(points, "durationMs") / 10),
   },
   Memory: {
     about: "Of the process",
     format: formatSize,
-    linesOf: perMember((points) => sum(points, "memoryBytes")),
+    linesOf: perMemberLines((points) => sum(points, "memoryBytes")),
   },
   Size: {
     about: "Keys, values and their history",
     format: formatSize,
-    linesOf: perMember((points) => sum(points, "storeBytes")),
+    linesOf: perMemberLines((points) => sum(points, "storeBytes")),
   },
 };
 
 /** Returns the start of every step in the range, also of those without a point. */
 export function stepsOf({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
-  const last = Math.floor((nowMs - SETTLED_MS) / stepMs);
+  const last = Math.floor((nowMs - SAMPLE_DELAY_MS) / stepMs);
   return Array.from({ length: last - first + 1 }, (_, step) => (first + step) * stepMs);
 }
 
-function ofCluster(measures: Readonly<Record<string, Measure>>): ChartKind["linesOf"] {
+function clusterWideLines(measures: Readonly<Record<string, Measure>>): ChartKind["linesOf"] {
   return (members, times) => {
     const all = members.flatMap(({ points }) => points);
     return Object.entries(measures).map(([label, measure]) => ({
@@ -78,7 +81,7 @@ function ofCluster(measures: Readonly<Record<string, Measure>>): ChartKind["line
   };
 }
 
-function perMember(measure: Measure): ChartKind["linesOf"] {
+function perMemberLines(measure: Measure): ChartKind["linesOf"] {
   return (members, times) =>
     members.map(({ id, points }) => ({
       label: memberName(members, id),
@@ -90,7 +93,7 @@ function valuesOf(
   points: readonly SeriesPoint[],
   times: readonly number[],
   measure: Measure,
-): Line["values"] {
+): ChartLine["values"] {
   const steps = Map.groupBy(points, ({ timeMs }) => timeMs);
   return times.map((timeMs) => {
     const step = steps.get(timeMs);

@@ -2,11 +2,11 @@ import { useState } from "preact/hooks";
 import { formatCount, formatMoment } from "../format.ts";
 import type { Polled } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
-import type { Journal } from "./journal.ts";
+import type { ShownJournal } from "./journal.ts";
 
 const PAGE = 100;
 
-export function EventList({ value: journal, error }: Polled<Journal>) {
+export function EventsCard({ value: journal, error }: Polled<ShownJournal>) {
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(PAGE);
   const [showsWarnings, setShowsWarnings] = useState(false);

@@ -1,7 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
 import type { ClusterStatus, EventsReply, JournalEvent } from "../../../net/wire/wire.ts";
-import { call, type Rights } from "../api.ts";
+import { call, type ViewerRights } from "../api.ts";
 import { formatCount, formatMoment, messageOf, utf8Of } from "../format.ts";
 import type { Tone } from "../health.ts";
 import { usePolling, type Polled } from "../hooks.ts";
@@ -17,7 +17,13 @@ const FAST_FOR_MS = 6000;
 const TONES = { info: "muted", warn: "warning", error: "bad" } as const;
 
 /** The event kinds that show whether a member is running. */
-const LIFE_KINDS: ReadonlySet<string> = new Set(["started", "stopped", "crashed", "failed", "reachable"]);
+const LIFECYCLE_KINDS: ReadonlySet<string> = new Set([
+  "started",
+  "stopped",
+  "crashed",
+  "failed",
+  "reachable",
+]);
 
 export interface ShownEvent extends JournalEvent {
   readonly tone: Tone;
@@ -25,20 +31,23 @@ export interface ShownEvent extends JournalEvent {
   readonly detail: string;
 }
 
-export interface Journal extends EventsReply {
+export interface ShownJournal extends EventsReply {
   /** All events except logged warnings, such as slow calls. Under load, those outnumber all other events. */
   readonly events: readonly ShownEvent[];
   readonly withLogWarnings: readonly ShownEvent[];
 }
 
-export function useJournal({ members }: ClusterStatus, { authEnabled, user }: Rights): Polled<Journal> {
+export function useJournal(
+  { members }: ClusterStatus,
+  { authEnabled, user }: ViewerRights,
+): Polled<ShownJournal> {
   const state = members.map(({ server }) => `${server?.term} ${server?.role}`).join();
   const [settled, setSettled] = useState(state);
   useEffect(() => {
     const timer = setTimeout(() => setSettled(state), FAST_FOR_MS);
     return () => clearTimeout(timer);
   }, [state]);
-  const fetchJournal = async (): Promise<Journal> => {
+  const fetchJournal = async (): Promise<ShownJournal> => {
     const reply = await call<EventsReply>(authEnabled && user === "" ? "raftkv/Timeline" : "raftkv/Events");
     const all = reply.events.map((event) => shownEvent(event, reply.members));
     return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), withLogWarnings: all };
@@ -68,6 +77,6 @@ export function stoppedAt(
   events: readonly Pick<JournalEvent, "kind" | "member" | "timeMs">[],
   id: number,
 ): number | null {
-  const last = events.findLast(({ kind, member }) => member === id && LIFE_KINDS.has(kind));
+  const last = events.findLast(({ kind, member }) => member === id && LIFECYCLE_KINDS.has(kind));
   return last?.kind === "stopped" ? last.timeMs : null;
 }

@@ -2,26 +2,26 @@ import { useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { Alert } from "../alert.tsx";
-import { formatCount, readable } from "../format.ts";
-import { describeStamp, findDeletions, type Deletions } from "./history.ts";
+import { formatCount, displayText } from "../format.ts";
+import { describeStamp, findDeletions, type DeletionSearch } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { HistoryEnd } from "./key-history.tsx";
-import type { Change } from "./live-keys.ts";
+import type { ChangePreview } from "./live-keys.ts";
 
 interface DeletedKeysProps {
   readonly range: KeyRange;
   readonly containing: ByteString;
   /** The changes from the live watch. They reveal keys that were created again after the search found them deleted. */
-  readonly watched: readonly Change[];
+  readonly watched: readonly ChangePreview[];
   readonly selected: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
 
 /** Lists deleted keys. The search starts only on a click, because it reads all changes of the range. */
 export function DeletedKeys({ range, containing, watched, selected, onSelect }: DeletedKeysProps) {
-  const [deletions, setDeletions] = useState<Deletions | null>(null);
+  const [deletions, setDeletions] = useState<DeletionSearch | null>(null);
   const { isRunning, error, run } = useAction();
-  const search = (known: Deletions | null): void =>
+  const search = (known: DeletionSearch | null): void =>
     run(async () => setDeletions(await findDeletions(range, known)));
   const changes = (deletions?.changes ?? []).filter(({ key, revision }) => {
     const latest = watched.find((change) => change.key === key);
@@ -37,7 +37,7 @@ export function DeletedKeys({ range, containing, watched, selected, onSelect }: 
             <li key={key}>
               <button aria-current={key === selected} onClick={() => onSelect(key)}>
                 <span class="grow">
-                  <span class="line mono">{readable(key)}</span>
+                  <span class="line mono">{displayText(key)}</span>
                   <span class="line muted small">{describeStamp(stamp)}</span>
                 </span>
                 <span class="muted">{formatCount(revision)}</span>

@@ -4,7 +4,7 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText, escaped, formatCount } from "../format.ts";
 
 /** Limits for the diff, which blocks the page while it runs. Beyond them, a coarser diff is shown. */
-const EFFORT = { maxEditLength: 1000, timeout: 250 };
+const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
 /** The common prefix and suffix are left out of the diff, except for this many characters, which keep changed words whole. */
 const MARGIN = 40;
 /** The characters that are shown at each end of a long part. An escaped byte takes four. */
@@ -27,18 +27,18 @@ export function differenceOf(before: ByteString, after: ByteString): readonly Di
   const [oldText, newText] = [editableText(before), editableText(after)];
   const isText = oldText !== null && newText !== null;
   const runs = isText ? runsOf(oldText, newText, compareText) : runsOf(before, after, compareBytes);
-  const parts = runs.slice(0, MAX_PARTS).flatMap((run) => shortened(run, isText));
+  const parts = runs.slice(0, MAX_PARTS).flatMap((run) => elideMiddle(run, isText));
   const rest = runs.slice(MAX_PARTS).some(({ kind }) => kind !== "same");
   return rest ? [...parts, { kind: "omitted", text: "further changes are not shown" }] : parts;
 }
 
-/** A diff algorithm. It returns undefined if it exceeds the limits in `EFFORT`. */
+/** A diff algorithm. It returns undefined if it exceeds the limits in `DIFF_LIMITS`. */
 type Compare = (before: string, after: string) => readonly Change[] | undefined;
 
 const compareText: Compare = (before, after) =>
-  diffWordsWithSpace(before, after, EFFORT) ?? diffLines(before, after, EFFORT);
+  diffWordsWithSpace(before, after, DIFF_LIMITS) ?? diffLines(before, after, DIFF_LIMITS);
 
-const compareBytes: Compare = (before, after) => diffChars(before, after, EFFORT);
+const compareBytes: Compare = (before, after) => diffChars(before, after, DIFF_LIMITS);
 
 function runsOf(before: string, after: string, compare: Compare): readonly Run[] {
   const [old, next] = [Array.from(before), Array.from(after)];
@@ -54,7 +54,7 @@ function runsOf(before: string, after: string, compare: Compare): readonly Run[]
     { kind: "removed", text: middleOf(old) },
     { kind: "added", text: middleOf(next) },
   ];
-  return joined([
+  return mergeRuns([
     { kind: "same", text: old.slice(0, head).join("") },
     ...middle,
     { kind: "same", text: old.slice(old.length - tail).join("") },
@@ -67,7 +67,7 @@ function runOf({ added, removed, value }: Change): Run {
 }
 
 /** Drops empty runs, and joins neighbours of one kind. */
-function joined(runs: readonly Run[]): readonly Run[] {
+function mergeRuns(runs: readonly Run[]): readonly Run[] {
   const result: Run[] = [];
   for (const { kind, text } of runs) {
     const earlier = result.at(-1)?.kind === kind ? result.pop()?.text : "";
@@ -76,7 +76,7 @@ function joined(runs: readonly Run[]): readonly Run[] {
   return result;
 }
 
-function shortened({ kind, text }: Run, isText: boolean): readonly DifferencePart[] {
+function elideMiddle({ kind, text }: Run, isText: boolean): readonly DifferencePart[] {
   const part = (shown: string): DifferencePart => ({ kind, text: isText ? shown : escaped(shown) });
   const [characters, ends] = [Array.from(text), SHOWN_ENDS[kind] / (isText ? 1 : 4)];
   if (characters.length <= 3 * ends) return [part(text)];

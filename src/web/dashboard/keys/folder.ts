@@ -1,9 +1,9 @@
 /** Loads the children of one prefix of the tree, and keeps them up to date. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
-import type { Child, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
+import type { PrefixChild, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";
 import { messageOf } from "../format.ts";
 import { listKeys } from "./store.ts";
@@ -16,7 +16,7 @@ const PAUSE_FACTOR = 10;
 
 export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;
 
-export interface Entry extends Pick<Child, "name" | "stem"> {
+export interface FolderEntry extends Pick<PrefixChild, "name" | "stem"> {
   readonly isFolder: boolean;
   /** The size of the key or folder; null if the leader's release does not report sizes. */
   readonly size: Size | null;
@@ -30,11 +30,11 @@ export interface Folder {
    * is ignored.
    */
   readonly total: Size | null;
-  readonly entries: readonly Entry[];
+  readonly entries: readonly FolderEntry[];
   readonly otherEntries: number;
 }
 
-interface Loaded {
+interface FolderState {
   readonly folder: Folder | null;
   readonly error: string | null;
   /** The query that produced this result, as JSON, to detect a change of the query. */
@@ -43,8 +43,8 @@ interface Loaded {
 }
 
 /** Loads the folder again while it is older than `revision`. */
-export function useFolder(query: FolderQuery, revision: number): Pick<Loaded, "folder" | "error"> {
-  const [loaded, setLoaded] = useState<Loaded>({ folder: null, error: null, asked: "", nextAtMs: 0 });
+export function useFolder(query: FolderQuery, revision: number): Pick<FolderState, "folder" | "error"> {
+  const [loaded, setLoaded] = useState<FolderState>({ folder: null, error: null, asked: "", nextAtMs: 0 });
   const asked = JSON.stringify(query);
   const isOutdated = loaded.error !== null || (loaded.folder?.revision ?? 0) < revision;
   useEffect(() => {
@@ -98,7 +98,7 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
     });
     return { revision, keys: total.keys, total, entries, otherEntries: otherChildren };
   } catch (error) {
-    if (!isUnknownCall(error)) throw error;
+    if (!isUnimplemented(error)) throw error;
     const { keys, count, revision } = await listKeys(range, limit);
     return {
       revision,
@@ -110,6 +110,6 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Fol
   }
 }
 
-function entryOf(key: ByteString): Entry {
+function entryOf(key: ByteString): FolderEntry {
   return { name: key, stem: key, isFolder: false, size: null };
 }

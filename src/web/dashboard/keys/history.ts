@@ -1,6 +1,6 @@
 /** Reads the past of keys from the service History of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnknownCall } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/meaning.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLease, formatMoment } from "../format.ts";
@@ -13,7 +13,7 @@ const PAGE_CHANGES = 1000;
 const SEARCHED_PAGES = 20;
 const FOUND_KEYS = 100;
 
-export interface PastChange extends Version {
+export interface StampedVersion extends Version {
   /** The time and author of the change; null if they are unknown. */
   readonly stamp: Stamp | null;
   /** The version before the change; null if the key did not exist, or if `isPreviousCompacted`. */
@@ -21,20 +21,20 @@ export interface PastChange extends Version {
   readonly isPreviousCompacted: boolean;
 }
 
-export interface History {
+export interface LoadedHistory {
   /** The changes, newest first. */
-  readonly changes: readonly PastChange[];
+  readonly changes: readonly StampedVersion[];
   /** The cursor of the next older page; "" if there is none. */
   readonly cursor: string;
   readonly compactedRevision: number;
 }
 
 /** Reads the next older page of a key's changes up to `lastRevision`, and returns it appended to `known`. */
-export async function readHistory(
+export async function fetchKeyHistory(
   key: ByteString,
   lastRevision: number,
-  known: History | null,
-): Promise<History> {
+  known: LoadedHistory | null,
+): Promise<LoadedHistory> {
   const query = { key: btoa(key), lastRevision, withValues: true, withPrevious: true, limit: PAGE_VERSIONS };
   let page = await readPage({ ...query, cursor: known?.cursor ?? "" });
   while (page.changes.length === 0 && page.cursor !== "") {
@@ -48,16 +48,16 @@ export async function hasChangedAfter(key: ByteString, revision: number): Promis
   return changes.some((change) => change.revision > revision);
 }
 
-export interface Deletions extends History {
+export interface DeletionSearch extends LoadedHistory {
   /** The keys whose last change has been seen. */
   readonly seen: ReadonlySet<ByteString>;
 }
 
 /** Continues a search for the keys of a range whose last change is a deletion. */
-export async function findDeletions(range: KeyRange, known: Deletions | null): Promise<Deletions> {
+export async function findDeletions(range: KeyRange, known: DeletionSearch | null): Promise<DeletionSearch> {
   const { key, range_end: rangeEnd } = rangeJson(range);
   const seen = new Set(known?.seen);
-  const found: PastChange[] = [];
+  const found: StampedVersion[] = [];
   let cursor = known?.cursor ?? "";
   for (let pages = 1; ; pages++) {
     const page = await readPage({ key, rangeEnd, limit: PAGE_CHANGES, cursor });
@@ -86,10 +86,10 @@ export function describeStamp(stamp: Stamp | null): string {
   return facts.filter((fact) => fact !== "").join(" · ");
 }
 
-async function readPage(query: object): Promise<History> {
+async function readPage(query: object): Promise<LoadedHistory> {
   const page = await call<AsJson<ChangesReply>>("raftkv/Changes", { ...query, newestFirst: true }).catch(
     (cause: unknown) => {
-      if (!isUnknownCall(cause)) throw cause;
+      if (!isUnimplemented(cause)) throw cause;
       throw new Error("The leader runs an earlier release, which cannot show the history.", { cause });
     },
   );

@@ -1,14 +1,14 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isNamed } from "../../../client-core/meaning.ts";
+import { hasErrorName } from "../../../client-core/meaning.ts";
 import { Alert } from "../alert.tsx";
-import { editableText, formatCount, formatLease, readable, utf8Of } from "../format.ts";
+import { editableText, formatCount, formatLease, displayText, utf8Of } from "../format.ts";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
-import { KeyHistory } from "./key-history.tsx";
+import { KeyHistoryPanel } from "./key-history.tsx";
 import { ObjectView } from "../kubernetes/object-view.tsx";
-import { readKey, writeKey, type KeyState, type Version } from "./store.ts";
+import { fetchKey, writeKey, type KeyState, type Version } from "./store.ts";
 
 /** The content of the text field. */
 interface Draft {
@@ -40,7 +40,7 @@ async function restoreVersion({ key, value, lease }: Version, seen: KeyState): P
   try {
     await writeKey(key, value, null, lease);
   } catch (cause) {
-    if (!isNamed(cause, "leaseNotFound")) throw cause;
+    if (!hasErrorName(cause, "leaseNotFound")) throw cause;
     const ended = `lease ${formatLease(lease)} has ended`;
     if (!confirm(`The ${ended}. Restore the key without a lease, so that it never expires?`)) {
       throw new Error(`Nothing was written: the ${ended}.`, { cause });
@@ -78,7 +78,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
   const isOutdated = !isRunning && state !== null && latestRevision > state.revision;
 
   const load = async (): Promise<void> => {
-    const loaded = await readKey(name);
+    const loaded = await fetchKey(name);
     setState(loaded);
     setLoads((count) => count + 1);
     setDraft(draftOf(loaded.current));
@@ -90,7 +90,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
   };
   const save = async (): Promise<void> => change(writeKey(name, valueOf(draft), current));
   const remove = async (): Promise<void> => {
-    if (confirm(`Delete ${readable(name)}?`)) await change(writeKey(name, null, current));
+    if (confirm(`Delete ${displayText(name)}?`)) await change(writeKey(name, null, current));
   };
   const restore = async (version: Version, seen: KeyState): Promise<void> => {
     await restoreVersion(version, seen);
@@ -104,7 +104,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
     <section class="card stack" aria-label="Editor">
       <div>
         <h2 ref={heading} class="mono" tabIndex={-1}>
-          {readable(name)}
+          {displayText(name)}
         </h2>
         <p class="muted small" role="status">
           {state === null ? isRunning && "Loading…" : describeVersion(current)}
@@ -148,7 +148,7 @@ export function KeyEditor({ name, latestRevision, mayWrite, onWritten }: KeyEdit
         )}
       </div>
       {state !== null && (
-        <KeyHistory
+        <KeyHistoryPanel
           key={loads}
           name={name}
           revision={state.revision}

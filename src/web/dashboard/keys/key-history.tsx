@@ -4,10 +4,10 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
 import { differenceOf, type DifferencePart } from "./difference.ts";
 import { editableText, formatCount } from "../format.ts";
-import { describeStamp, readHistory, type History, type PastChange } from "./history.ts";
+import { describeStamp, fetchKeyHistory, type LoadedHistory, type StampedVersion } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { ObjectView } from "../kubernetes/object-view.tsx";
-import { outlinesToCompare, summaryOf } from "../kubernetes/stored-object.ts";
+import { outlinesToCompare, valueSummary } from "../kubernetes/stored-object.ts";
 import type { Version } from "./store.ts";
 
 interface KeyHistoryProps {
@@ -18,11 +18,11 @@ interface KeyHistoryProps {
   readonly onRestore: ((version: Version) => Promise<void>) | null;
 }
 
-export function KeyHistory({ name, revision, onRestore }: KeyHistoryProps) {
-  const [history, setHistory] = useState<History | null>(null);
-  const [selected, setSelected] = useState<PastChange | null>(null);
+export function KeyHistoryPanel({ name, revision, onRestore }: KeyHistoryProps) {
+  const [history, setHistory] = useState<LoadedHistory | null>(null);
+  const [selected, setSelected] = useState<StampedVersion | null>(null);
   const { isRunning, error, run } = useAction();
-  const loadMore = (): void => run(async () => setHistory(await readHistory(name, revision, history)));
+  const loadMore = (): void => run(async () => setHistory(await fetchKeyHistory(name, revision, history)));
   useLayoutEffect(loadMore, []);
   const changes = history?.changes ?? [];
 
@@ -59,10 +59,10 @@ export function KeyHistory({ name, revision, onRestore }: KeyHistoryProps) {
 }
 
 function Summary({ value }: { readonly value: ByteString }) {
-  return <>{useMemo(() => summaryOf(value), [value])}</>;
+  return <>{useMemo(() => valueSummary(value), [value])}</>;
 }
 
-export function HistoryEnd({ history, none }: { readonly history: History; readonly none: string }) {
+export function HistoryEnd({ history, none }: { readonly history: LoadedHistory; readonly none: string }) {
   const { changes, compactedRevision } = history;
   if (compactedRevision > 0) {
     return (
@@ -73,8 +73,8 @@ export function HistoryEnd({ history, none }: { readonly history: History; reado
 }
 
 interface ComparisonProps extends Pick<KeyHistoryProps, "onRestore"> {
-  readonly change: PastChange;
-  readonly changes: readonly PastChange[];
+  readonly change: StampedVersion;
+  readonly changes: readonly StampedVersion[];
 }
 
 /** Shows how a version differs from the one before it, or from another that the user chooses. */

@@ -2,9 +2,9 @@ import { useContext, useEffect, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DEFAULT_CHILDREN, MAX_CHILDREN, type Size } from "../../../engine/kv/sizes/size-types.ts";
-import { Outage, RetryAlert } from "../alert.tsx";
-import { formatCount, formatKeyCount, preview, readable } from "../format.ts";
-import { useFolder, type Entry, type Folder, type FolderQuery } from "./folder.ts";
+import { OutageContext, RetryAlert } from "../alert.tsx";
+import { formatCount, formatKeyCount, preview, displayText } from "../format.ts";
+import { useFolder, type FolderEntry, type Folder, type FolderQuery } from "./folder.ts";
 
 interface TreeProps {
   readonly query: Omit<FolderQuery, "limit">;
@@ -50,7 +50,8 @@ export function KeyTree(tree: TreeProps) {
 }
 
 function Pending({ error }: { readonly error: string | null }) {
-  if (useContext(Outage) !== null) return <p class="muted">The keys appear when the cluster serves again.</p>;
+  if (useContext(OutageContext) !== null)
+    return <p class="muted">The keys appear when the cluster serves again.</p>;
   return error === null ? <p class="muted small">Loading…</p> : <RetryAlert error={error} />;
 }
 
@@ -98,7 +99,7 @@ function Entries({ tree, folder, parent, limit, onLimit }: EntriesProps) {
 }
 
 interface RowProps extends Pick<EntriesProps, "tree" | "folder" | "parent"> {
-  readonly entry: Entry;
+  readonly entry: FolderEntry;
 }
 
 function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps) {
@@ -120,7 +121,7 @@ function Row({ tree, entry: { stem, isFolder, size }, parent, folder }: RowProps
         onClick={() => (isFolder ? setOpen(!isOpen) : tree.onSelect(stem))}
       >
         <span class="grow">
-          <bdi class="mono">{name.length > MAX_NAME_BYTES ? `${preview(name)}…` : readable(name)}</bdi>{" "}
+          <bdi class="mono">{name.length > MAX_NAME_BYTES ? `${preview(name)}…` : displayText(name)}</bdi>{" "}
           {isFolder && size !== null && <span class="muted small count">{formatKeyCount(size.keys)}</span>}
         </span>
         {size !== null && (

@@ -10,15 +10,15 @@ import {
   singleKey,
   type KeyRange,
 } from "../../../engine/kv/key-range.ts";
-import { Outage } from "../alert.tsx";
-import type { Rights } from "../api.ts";
+import { OutageContext } from "../alert.tsx";
+import type { ViewerRights } from "../api.ts";
 import { DeletedKeys } from "./deleted-keys.tsx";
-import { editableText, formatCount, readable, utf8Of } from "../format.ts";
+import { editableText, formatCount, displayText, utf8Of } from "../format.ts";
 import { useRenderOn } from "../hooks.ts";
 import { KeyEditor, NewKey } from "./key-editor.tsx";
 import { hashOfLink, linkOfHash, type KeyLink } from "./key-link.ts";
 import { KeyTree } from "./key-tree.tsx";
-import { MAX_CHANGES_PER_SECOND, useLiveKeys, type Change } from "./live-keys.ts";
+import { MAX_CHANGES_PER_SECOND, useLiveKeys, type ChangePreview } from "./live-keys.ts";
 
 /** The debounce delay of the search field. */
 const TYPING_MS = 200;
@@ -26,7 +26,7 @@ const TYPING_MS = 200;
 type WatchState = "live" | "paused" | "flooded";
 
 /** The cluster refuses a range with any key that the user may not read. So the user searches in one permitted range at a time. */
-export function KeysView({ rights: { permissions, user } }: { readonly rights: Rights }) {
+export function KeysView({ rights: { permissions, user } }: { readonly rights: ViewerRights }) {
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
   const [chosen, setChosen] = useState(0);
   useRenderOn(window, "hashchange");
@@ -71,7 +71,7 @@ export function KeysView({ rights: { permissions, user } }: { readonly rights: R
         link={link}
         scope={scope}
         mayCreate={permissions.some(({ access }) => access !== "read")}
-        mayWrite={(key) => writable.include(singleKey(key))}
+        mayWrite={(key) => writable.covers(singleKey(key))}
       />
     </>
   );
@@ -205,7 +205,7 @@ function Search({ link: { search, match } }: { readonly link: KeyLink }) {
         placeholder="Search keys"
         autocapitalize="none"
         spellcheck={false}
-        value={typed ?? readable(search)}
+        value={typed ?? displayText(search)}
         onInput={(event) => setTyped(event.currentTarget.value)}
       />
     </div>
@@ -217,7 +217,7 @@ function replaceLink(change: Partial<KeyLink>): void {
 }
 
 interface ChangesProps {
-  readonly changes: readonly Change[];
+  readonly changes: readonly ChangePreview[];
   readonly state: WatchState;
   readonly isConnected: boolean;
   readonly onState: (state: WatchState) => void;
@@ -225,7 +225,7 @@ interface ChangesProps {
 
 function Changes({ changes, state, isConnected, onState }: ChangesProps) {
   const isLive = state === "live";
-  const isServed = useContext(Outage) === null;
+  const isServed = useContext(OutageContext) === null;
   return (
     <section class="card stack" aria-label="Watch">
       <div class="row">
@@ -253,7 +253,7 @@ function Changes({ changes, state, isConnected, onState }: ChangesProps) {
                 {version === 0 ? "delete" : "put"}
               </span>
               <span class="grow mono clipped">
-                {readable(key)} <span class="muted">{preview}</span>
+                {displayText(key)} <span class="muted">{preview}</span>
               </span>
               <span class="muted">{formatCount(revision)}</span>
             </li>
@@ -265,8 +265,10 @@ function Changes({ changes, state, isConnected, onState }: ChangesProps) {
 }
 
 function describeRange(range: KeyRange): string {
-  const start = readable(range.start);
+  const start = displayText(range.start);
   if (onlyKeyOf(range) !== null) return start;
   if (range.end === null) return range.start <= "\0" ? "all keys" : `from ${start}`;
-  return range.end === keysWithPrefix(range.start).end ? `${start}…` : `${start} to ${readable(range.end)}`;
+  return range.end === keysWithPrefix(range.start).end
+    ? `${start}…`
+    : `${start} to ${displayText(range.end)}`;
 }

@@ -1,7 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { messageOf } from "../format.ts";
-import { summaryOf } from "../kubernetes/stored-object.ts";
+import { valueSummary } from "../kubernetes/stored-object.ts";
 import { listKeys, watchKeys, type Version } from "./store.ts";
 
 const MAX_CHANGES = 100;
@@ -12,7 +12,7 @@ const RENDER_MS = 50;
 /** Above this rate the watch pauses: nobody can read along, and the frontend would encode every write as JSON. */
 export const MAX_CHANGES_PER_SECOND = 500;
 
-export interface Change extends Pick<Version, "key" | "revision" | "version"> {
+export interface ChangePreview extends Pick<Version, "key" | "revision" | "version"> {
   readonly preview: string;
 }
 
@@ -20,7 +20,7 @@ interface LiveKeys {
   /** The newest revision that the page has seen; null while it is not connected. */
   readonly revision: number | null;
   /** The most recent changes, newest first. */
-  readonly changes: readonly Change[];
+  readonly changes: readonly ChangePreview[];
   readonly error: string | null;
 }
 
@@ -54,7 +54,7 @@ export function useLiveKeys({ range, isLive, reloads, onFlood }: LiveKeysOptions
         if (performance.now() > second.endMs) second = { endMs: performance.now() + 1000, changes: 0 };
         if (++second.changes > MAX_CHANGES_PER_SECOND) break;
         const { value, ...rest } = change;
-        changes = [{ ...rest, preview: summaryOf(value) }, ...changes].slice(0, MAX_CHANGES);
+        changes = [{ ...rest, preview: valueSummary(value) }, ...changes].slice(0, MAX_CHANGES);
         revision = change.revision;
         rendering ??= window.setTimeout(render, RENDER_MS);
       }

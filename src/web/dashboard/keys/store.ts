@@ -1,8 +1,8 @@
 /** Reads, writes and watches keys with the API of etcd. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isNamed } from "../../../client-core/meaning.ts";
+import { hasErrorName } from "../../../client-core/meaning.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
-import { call, post, write } from "../api.ts";
+import { call, post, callWrite } from "../api.ts";
 
 /** A key at one revision. */
 export interface Version {
@@ -56,7 +56,7 @@ export interface KeyState {
   readonly revision: number;
 }
 
-export async function readKey(key: ByteString): Promise<KeyState> {
+export async function fetchKey(key: ByteString): Promise<KeyState> {
   const { header, kvs = [] } = await readRange({ key: btoa(key) });
   return { current: kvs.map(versionOf)[0] ?? null, revision: Number(header.revision) };
 }
@@ -74,7 +74,7 @@ export async function writeKey(
   const key = btoa(name);
   const operation =
     value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
-  const { succeeded = false } = await write<{ readonly succeeded?: boolean }>("kv/txn", {
+  const { succeeded = false } = await callWrite<{ readonly succeeded?: boolean }>("kv/txn", {
     compare: [{ key, target: "MOD", mod_revision: seen?.revision ?? 0 }],
     success: [operation],
   });
@@ -132,7 +132,7 @@ function versionOf({
 /** Reads a range linearizably, or serializably if the cluster is a standby, which serves no other reads. */
 function readRange(request: object): Promise<RangeJson> {
   return call<RangeJson>("kv/range", request).catch((error: unknown) => {
-    if (!isNamed(error, "standby")) throw error;
+    if (!hasErrorName(error, "standby")) throw error;
     return call<RangeJson>("kv/range", { ...request, serializable: true });
   });
 }

@@ -4,14 +4,14 @@
  */
 
 /** How a field is decoded. "map" is a map of strings, and "quantities" is a map of Kubernetes Quantity values. */
-export type Shape = "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | Fields;
+export type Shape = "text" | "boolean" | "time" | "map" | "quantities" | "omitted" | FieldSchema;
 
 /** The fields of a message, by number. A field without a shape is a string or a number. */
-export interface Fields {
+export interface FieldSchema {
   readonly [number: number]: string | readonly [name: string, shape: Shape];
 }
 
-const METADATA: Fields = {
+const METADATA: FieldSchema = {
   1: "name",
   2: "generateName",
   3: "namespace",
@@ -28,9 +28,9 @@ const METADATA: Fields = {
 };
 
 /** All kinds have their metadata in the first field. */
-export const OBJECT: Fields = { 1: ["metadata", METADATA] };
+export const COMMON_FIELDS: FieldSchema = { 1: ["metadata", METADATA] };
 
-const CONTAINER: Fields = {
+const CONTAINER: FieldSchema = {
   1: "name",
   2: "image",
   3: "command",
@@ -44,7 +44,7 @@ const CONTAINER: Fields = {
   20: "terminationMessagePolicy",
 };
 
-const POD_SPEC: Fields = {
+const POD_SPEC: FieldSchema = {
   1: ["volumes", { 1: "name" }],
   2: ["containers", CONTAINER],
   3: "restartPolicy",
@@ -63,7 +63,7 @@ const POD_SPEC: Fields = {
   31: "preemptionPolicy",
 };
 
-const CONDITION: Fields = {
+const CONDITION: FieldSchema = {
   1: "type",
   2: "status",
   4: ["lastTransitionTime", "time"],
@@ -71,7 +71,7 @@ const CONDITION: Fields = {
   6: "message",
 };
 
-const POD_STATUS: Fields = {
+const POD_STATUS: FieldSchema = {
   1: "phase",
   2: ["conditions", CONDITION],
   3: "message",
@@ -84,11 +84,11 @@ const POD_STATUS: Fields = {
 };
 
 const SELECTOR = ["selector", { 1: ["matchLabels", "map"] }] as const;
-const TEMPLATE = ["template", { ...OBJECT, 2: ["spec", POD_SPEC] }] as const;
-const REPLICATED: Fields = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
+const TEMPLATE = ["template", { ...COMMON_FIELDS, 2: ["spec", POD_SPEC] }] as const;
+const REPLICATED: FieldSchema = { 1: "replicas", 2: SELECTOR, 3: TEMPLATE };
 
 /** The fields of each known Kubernetes type, keyed by "apiVersion kind". */
-export const KINDS: ReadonlyMap<string, Fields> = new Map<string, Fields>([
+export const FIELDS_BY_KIND: ReadonlyMap<string, FieldSchema> = new Map<string, FieldSchema>([
   ["v1 Pod", { 2: ["spec", POD_SPEC], 3: ["status", POD_STATUS] }],
   ["v1 ConfigMap", { 2: ["data", "map"], 3: ["binaryData", "map"], 4: ["immutable", "boolean"] }],
   ["v1 Secret", { 2: ["data", "map"], 3: "type", 4: ["stringData", "map"], 5: ["immutable", "boolean"] }],

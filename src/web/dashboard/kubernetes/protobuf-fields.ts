@@ -2,12 +2,12 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText } from "../format.ts";
-import type { Fields, Shape } from "./field-names.ts";
+import type { FieldSchema, Shape } from "./field-names.ts";
 
 /** A decoded field, with text or nested fields. Nested fields are decoded lazily, so the display limits also bound the work. */
-export interface Field {
+export interface DisplayField {
   readonly name: string;
-  readonly content: string | (() => readonly Field[]);
+  readonly content: string | (() => readonly DisplayField[]);
 }
 
 /** A message with more fields counts as malformed. */
@@ -62,9 +62,9 @@ export function textOrSize(bytes: ByteString): string {
  * Decodes a message for display. It omits empty fields and unnamed zeros, which Kubernetes writes for everything that
  * is unset.
  */
-export function protobufFields(message: ByteString, names: Fields): readonly Field[] {
+export function protobufFields(message: ByteString, names: FieldSchema): readonly DisplayField[] {
   const { fields, isWhole } = wireMessageOf(message);
-  const result: Field[] = [];
+  const result: DisplayField[] = [];
   const maps = new Set<number>();
   for (const [number, value] of fields) {
     const known = names[number];
@@ -81,12 +81,12 @@ export function protobufFields(message: ByteString, names: Fields): readonly Fie
   return isWhole ? result : [...result, { name: "(malformed)", content: "the rest cannot be read" }];
 }
 
-function mapEntry(entry: ByteString, shape: Shape): Field {
+function mapEntry(entry: ByteString, shape: Shape): DisplayField {
   const value = shape === "map" ? bytesAt(entry, 2) : bytesAt(entry, 2, 1);
   return { name: textOrSize(bytesAt(entry, 1)), content: textOrSize(value) };
 }
 
-function contentOf(value: WireValue, shape: Shape | null): Field["content"] {
+function contentOf(value: WireValue, shape: Shape | null): DisplayField["content"] {
   if (typeof value === "bigint") return String(shape === "boolean" ? value !== 0n : value);
   if (shape === "time") {
     const seconds = wireMessageOf(value).fields.find(([number]) => number === 1)?.[1] ?? 0n;

@@ -7,8 +7,8 @@
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { editableText, preview, utf8Of } from "../format.ts";
-import { KINDS, OBJECT } from "./field-names.ts";
-import { bytesAt, protobufFields, textOrSize, wireMessageOf, type Field } from "./protobuf-fields.ts";
+import { FIELDS_BY_KIND, COMMON_FIELDS } from "./field-names.ts";
+import { bytesAt, protobufFields, textOrSize, wireMessageOf, type DisplayField } from "./protobuf-fields.ts";
 
 const MAX_LINES = 1000;
 const MAX_DEPTH = 16;
@@ -16,28 +16,28 @@ const MAX_TEXT = 1000;
 const MAX_TITLE = 200;
 
 /** The fields of a Secret that are always visible. Annotations are not, because `kubectl apply` copies the data into one. */
-const OPEN_FIELDS =
+const VISIBLE_SECRET_FIELDS =
   /^(type|immutable|metadata\.(name|namespace|uid|generation|creationTimestamp|labels\..*))$/;
 const HIDDEN = "(hidden)";
 
-export interface StoredObject {
+export interface KubernetesValue {
   /** The kind, namespace and name, such as "Pod default/web". */
   readonly title: string;
   /** The API version and encoding, such as "v1, protobuf". */
   readonly format: string;
   readonly isSecret: boolean;
-  readonly fields: () => readonly Field[];
+  readonly fields: () => readonly DisplayField[];
 }
 
 /** Returns null for a value that is not from Kubernetes. Never throws. */
-export function storedObjectOf(value: ByteString): StoredObject | null {
+export function storedObjectOf(value: ByteString): KubernetesValue | null {
   if (value.startsWith("k8s\0")) return protobufObject(value.slice(4));
   if (value.startsWith("k8s:enc:")) return encryptedObject(value);
   return /^\s*\{/.test(value) && value.includes('"kind"') ? jsonObject(value) : null;
 }
 
 /** Returns one line about any value, without the data of a Secret. */
-export function summaryOf(value: ByteString): string {
+export function valueSummary(value: ByteString): string {
   return storedObjectOf(value)?.title ?? preview(value);
 }
 
@@ -58,7 +58,7 @@ function revealedOutline(value: ByteString): ByteString {
   return utf8Of(outlineOf(protobufObject(value.slice(4)), true));
 }
 
-function protobufObject(envelope: ByteString): StoredObject {
+function protobufObject(envelope: ByteString): KubernetesValue {
   const [apiVersion, kind] = [textOrSize(bytesAt(envelope, 1, 1)), textOrSize(bytesAt(envelope, 1, 2))];
   const object = bytesAt(envelope, 2);
   return {
@@ -66,11 +66,12 @@ function protobufObject(envelope: ByteString): StoredObject {
     format: `${oneLine(apiVersion || "no version", MAX_TITLE)}, ${wireMessageOf(envelope).isWhole ? "" : "malformed "}protobuf`,
     // Without a kind, the value may be a damaged Secret.
     isSecret: kind === "Secret" || kind === "",
-    fields: () => protobufFields(object, { ...OBJECT, ...KINDS.get(`${apiVersion} ${kind}`) }),
+    fields: () =>
+      protobufFields(object, { ...COMMON_FIELDS, ...FIELDS_BY_KIND.get(`${apiVersion} ${kind}`) }),
   };
 }
 
-function encryptedObject(value: ByteString): StoredObject {
+function encryptedObject(value: ByteString): KubernetesValue {
   const [, provider = "unknown", key = "unknown"] =
     /^k8s:enc:(\w{1,40}:v\d{1,4}):([ -9;-~]{1,200}):/.exec(value) ?? [];
   return {
@@ -84,7 +85,7 @@ function encryptedObject(value: ByteString): StoredObject {
   };
 }
 
-function jsonObject(value: ByteString): StoredObject | null {
+function jsonObject(value: ByteString): KubernetesValue | null {
   let parsed: {
     apiVersion?: unknown;
     kind?: unknown;
@@ -111,7 +112,7 @@ function jsonObject(value: ByteString): StoredObject | null {
   };
 }
 
-function jsonFields(object: object): readonly Field[] {
+function jsonFields(object: object): readonly DisplayField[] {
   return Object.entries(object)
     .filter(([name]) => name !== "managedFields")
     .map(([name, value]: [string, unknown]) => ({
@@ -138,15 +139,15 @@ function oneLine(text: string, maxLength: number): string {
 }
 
 /** Returns the fields as indented lines. A Secret has only the names of its data, unless `isRevealed`. */
-export function outlineOf({ fields, isSecret }: StoredObject, isRevealed: boolean): string {
+export function outlineOf({ fields, isSecret }: KubernetesValue, isRevealed: boolean): string {
   const lines: string[] = [];
   let budget = MAX_LINES;
-  const add = (children: readonly Field[], path: string, depth: number): void => {
+  const add = (children: readonly DisplayField[], path: string, depth: number): void => {
     for (const { name, content } of children) {
       if (budget-- <= 0) return;
       const label = `${"  ".repeat(depth)}${oneLine(name, MAX_TITLE)}:`;
       if (typeof content === "string") {
-        const isHidden = isSecret && !isRevealed && !OPEN_FIELDS.test(path + name);
+        const isHidden = isSecret && !isRevealed && !VISIBLE_SECRET_FIELDS.test(path + name);
         lines.push(`${label} ${isHidden ? HIDDEN : oneLine(content, MAX_TEXT)}`);
       } else if (depth === MAX_DEPTH) lines.push(`${label} …`);
       else {

@@ -7,7 +7,7 @@ import {
   type LimitSubject,
   type Measure,
 } from "../../../engine/kv/limits.ts";
-import { call, write } from "../api.ts";
+import { call, callWrite } from "../api.ts";
 import { formatCount, utf8Of } from "../format.ts";
 import { formatName } from "./name.ts";
 import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
@@ -55,11 +55,11 @@ export async function saveLimit(limit: Limit): Promise<void> {
   const problem = limitProblem(limit);
   if (problem !== null) throw new Error(`${problem}.`);
   const measures = Object.fromEntries(MEASURES.map((measure) => [measure, limit[measure]]));
-  await write("raftkv/SetLimit", { ...subjectJson(limit), ...measures, dryRun: limit.isDryRun });
+  await callWrite("raftkv/SetLimit", { ...subjectJson(limit), ...measures, dryRun: limit.isDryRun });
 }
 
 export async function dropLimit(subject: LimitSubject): Promise<void> {
-  await write("raftkv/RemoveLimit", subjectJson(subject));
+  await callWrite("raftkv/RemoveLimit", subjectJson(subject));
 }
 
 export function describeSubject({ scope, name }: LimitSubject): string {

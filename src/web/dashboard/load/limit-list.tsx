@@ -12,7 +12,7 @@ interface LimitListProps {
   readonly onRemoved: () => void;
 }
 
-export function LimitList({ list, listError, onEdit, onRemoved }: LimitListProps) {
+export function LimitsCard({ list, listError, onEdit, onRemoved }: LimitListProps) {
   const { isRunning, error, run } = useAction();
   const remove = async (subject: LimitSubject): Promise<void> => {
     if (!confirm(`Remove the limit for ${describeSubject(subject)}?`)) return;

@@ -3,7 +3,7 @@ import { formatSize } from "../../../base/config/amounts.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { ClusterStatus } from "../../../net/wire/wire.ts";
 import { Alert } from "../alert.tsx";
-import type { Rights } from "../api.ts";
+import type { ViewerRights } from "../api.ts";
 import { Charts } from "../charts/charts.tsx";
 import { choosePeriod, MINUTE_MS, type Period } from "../charts/period.ts";
 import { useJournal } from "../events/journal.ts";
@@ -12,7 +12,7 @@ import { usePolling } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import { fetchLimits } from "./limit-calls.ts";
 import { LimitForm } from "./limit-form.tsx";
-import { LimitList } from "./limit-list.tsx";
+import { LimitsCard } from "./limit-list.tsx";
 import { LoadTable } from "./load-table.tsx";
 import { fetchTop } from "./top.ts";
 
@@ -21,7 +21,7 @@ const PAST_POLL_MS = 15_000;
 
 interface LoadViewProps {
   readonly status: ClusterStatus;
-  readonly rights: Rights;
+  readonly rights: ViewerRights;
   readonly period: Period;
 }
 
@@ -55,8 +55,8 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
           </button>
         )}
       </Charts>
-      <Heaviest key={period.atMs} atMs={period.atMs} onLimit={setEdited} />
-      <LimitList list={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
+      <TopLoadTables key={period.atMs} atMs={period.atMs} onLimit={setEdited} />
+      <LimitsCard list={list} listError={listError} onEdit={setEdited} onRemoved={refresh} />
       {edited !== null && (
         <LimitForm
           first={edited}
@@ -91,11 +91,11 @@ function MinuteField({ atMs }: Pick<Period, "atMs">) {
   );
 }
 
-interface HeaviestProps extends Pick<Period, "atMs"> {
+interface TopLoadTablesProps extends Pick<Period, "atMs"> {
   readonly onLimit: (subject: LimitSubject) => void;
 }
 
-function Heaviest({ atMs, onLimit }: HeaviestProps) {
+function TopLoadTables({ atMs, onLimit }: TopLoadTablesProps) {
   const { value: latest, error } = usePolling(() => fetchTop(atMs), atMs === null ? POLL_MS : PAST_POLL_MS);
   // Rows change their places, so the tables can be paused to read or copy one.
   const [paused, setPaused] = useState<typeof latest>(null);

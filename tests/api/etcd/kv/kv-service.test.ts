@@ -7,7 +7,11 @@ import { repeatedTransaction } from "../../../../src/api/etcd/kv/repeated-read.t
 import { DEFAULT_REQUEST_LIMITS } from "../../../../src/net/requests/request-limits.ts";
 import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { decodeCommand, encodeCommand, ViewedPut } from "../../../../src/engine/kv/commands/command-codec.ts";
+import {
+  decodeCommand,
+  encodeCommand,
+  ZeroCopyPut,
+} from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { machineAfter } from "../../../engine/kv/machines.ts";
@@ -59,7 +63,7 @@ longTest.each([
       beginWork() {},
       record: new CallRecord(),
       allowMore() {},
-      memory: { keepArrival() {}, claim: () => true },
+      memory: { keepRequestMemory() {}, claim: () => true },
       sendLong: ({ byteLength }: LongMessage) => (counts.long += Number(byteLength > 1_000_000)),
       end: () => (counts.ended += 1),
     };
@@ -125,7 +129,7 @@ test.each<[string, Buffer, object | string]>([
   const access = {
     atLeader: () => {},
     async apply(_call: ServerCall, content: CommandContent) {
-      const command = content instanceof ViewedPut ? content : { ...content, request: null, routed: null };
+      const command = content instanceof ZeroCopyPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));
       return Buffer.alloc(0);
     },

@@ -3,12 +3,12 @@ import { checkComparisons } from "../../../../src/api/legacy/first-version-limit
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
-import type { Operation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { checkChanges, checkOverlap } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
 import { longTest } from "../../../long-test.ts";
 
-const put = (key: string): Operation => ({
+const put = (key: string): KvOperation => ({
   kind: "put",
   key,
   value: "",
@@ -16,17 +16,17 @@ const put = (key: string): Operation => ({
   wantsFormer: false,
 });
 
-const remove = (start: string, end?: string | null): Operation => ({
+const remove = (start: string, end?: string | null): KvOperation => ({
   kind: "delete",
   range: end === undefined ? singleKey(start) : { start, end },
   wantsFormer: false,
 });
 
-function transaction(success: readonly Operation[], failure: readonly Operation[] = []): Transaction {
+function transaction(success: readonly KvOperation[], failure: readonly KvOperation[] = []): TxnOperation {
   return { kind: "transaction", compare: [], success, failure };
 }
 
-function refusalOf(operation: Transaction): string | null {
+function refusalOf(operation: TxnOperation): string | null {
   try {
     checkChanges(operation);
     return null;
@@ -65,7 +65,7 @@ test.each([
 
 test("a transaction may not have so many operations that a server would stop to check them", () => {
   const inner = transaction(Array.from({ length: 64 }, (_, at) => put(`${at}`)));
-  const full = transaction(Array<Operation>(64).fill(inner));
+  const full = transaction(Array<KvOperation>(64).fill(inner));
   expect(refusalOf(full)).toBe("etcdserver: too many operations in txn request");
 });
 
@@ -79,7 +79,7 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
     relation: "greater",
     operand: 0,
   } as const;
-  const comparing = (times: number): Transaction => {
+  const comparing = (times: number): TxnOperation => {
     const compare = Array.from({ length: times }, () => all);
     return transaction([{ ...transaction([]), compare }]);
   };
@@ -94,9 +94,9 @@ test("I4: a transaction that compares many ranges of many keys is refused at clu
   expect(() => checkComparisons(machine, comparing(128))).not.toThrow();
 });
 
-const atFirstVersion = (each: Transaction): void => checkComparisons(new KvStateMachine(), each);
+const atFirstVersion = (each: TxnOperation): void => checkComparisons(new KvStateMachine(), each);
 
-test.each<[string, Operation]>([
+test.each<[string, KvOperation]>([
   ["deletions", remove("b", "c")],
   ["ranges", EVERY_KEY],
   ["reads of an old version", { ...EVERY_KEY, range: singleKey("b"), revision: 2 }],
@@ -112,7 +112,7 @@ test.each<[string, Operation]>([
     [384, checkOverlap],
     [32, atFirstVersion],
   ] as const) {
-    const most = transaction([...Array<Operation>(times).fill(scan), remove("z", "a")]);
+    const most = transaction([...Array<KvOperation>(times).fill(scan), remove("z", "a")]);
     expect(() => check(most)).not.toThrow();
     expect(() => check(transaction([most], [scan]))).toThrow("too many operations in txn request");
   }
@@ -120,7 +120,7 @@ test.each<[string, Operation]>([
 
 test("adjacent ranges and single keys do not count as repeated scans", () => {
   const operations = [remove("a", "b"), remove("b", "c"), remove("b")];
-  const all = operations.flatMap((operation) => Array<Operation>(32).fill(operation));
+  const all = operations.flatMap((operation) => Array<KvOperation>(32).fill(operation));
   expect(() => checkOverlap(transaction(all), 32)).not.toThrow();
 });
 

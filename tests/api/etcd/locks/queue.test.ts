@@ -6,7 +6,7 @@ import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
-import { takeTurn } from "../../../../src/api/etcd/locks/queue.ts";
+import { waitUntilFirstInQueue } from "../../../../src/api/etcd/locks/queue.ts";
 
 test("L4: a server that is behind gives no lock to a client whose lease has ended meanwhile", async () => {
   const machine = new KvStateMachine();
@@ -29,7 +29,13 @@ test("L4: a server that is behind gives no lock to a client whose lease has ende
   apply({ kind: "grantLease", lease: 2n, ttlSeconds: 10 });
   const stream = { signal: new AbortController().signal, call: {} } as ServerStream;
   const rights = { authorOf: () => "" };
-  const turn = takeTurn({ machine, hub, access, rights } as unknown as EtcdContext, stream, "lock", 2n, "");
+  const turn = waitUntilFirstInQueue(
+    { machine, hub, access, rights } as unknown as EtcdContext,
+    stream,
+    "lock",
+    2n,
+    "",
+  );
   await Bun.sleep(1);
   missing.push({ kind: "revokeLease", lease: 2n });
   apply({ kind: "operation", operation: { kind: "delete", range: singleKey("lock/1"), wantsFormer: false } });

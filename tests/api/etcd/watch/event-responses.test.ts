@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
 import { EventResponses } from "../../../../src/api/etcd/watch/event-responses.ts";
 import type { WatchCreation } from "../../../../src/api/etcd/watch/watch-messages.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
 import { PAUSE } from "../../../../src/net/grpc/server/server-call.ts";
 import { machineAfter } from "../../../engine/kv/machines.ts";
@@ -17,11 +17,11 @@ test.each([
 ])("E14: slow events pause, also if each is a piece of its own: %j", ({ eventMs, mayBeSplit, pauses }) => {
   const { store } = machineAfter([..."abcdef"].map((key) => Object.assign({ key }, PUT)));
   const changes = new ChangeList(store);
-  for (const id of store.latestOf(ALL_KEYS, 6) ?? []) changes.addVersion(id);
+  for (const id of store.latestOf(FULL_KEY_RANGE, 6) ?? []) changes.addVersion(id);
   const responses = new EventResponses(HEADERS, 200);
   const creation = { wantsPuts: true, wantsDeletions: true, wantsFormer: false } as WatchCreation;
   const selection = responses.select(creation, changes);
-  expect([selection.measure(), selection.pieces.length]).toEqual([true, 6]);
+  expect([selection.measure(), selection.chunks.length]).toEqual([true, 6]);
 
   let nowMs = 0;
   store.segments.tuning = { ...store.segments.tuning, nowMs: () => (nowMs += eventMs) };

@@ -157,7 +157,7 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
 function apply(content: object): void {
   machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
   hub.applied();
-  while (machine.store.reclaimer.tidy(true) !== null);
+  while (machine.store.reclaimer.reclaimStep(true) !== null);
 }
 
 /** Returns a watch of the keys "a…" with `prev_kv`. It has read only its first response. */

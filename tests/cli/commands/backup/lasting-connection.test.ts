@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
-import { lastingConnection } from "../../../../src/cli/commands/backup/lasting-connection.ts";
+import { longLivedConnection } from "../../../../src/cli/commands/backup/lasting-connection.ts";
 import { connectionOptions } from "../../../../src/cli/shared/client-command.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 
@@ -13,7 +13,7 @@ test("each login reads --password-file again, and keeps the last password if the
     each.read(each.default, name),
   ]);
   const given = { address, user: "root", "password-file": file };
-  const { user } = await lastingConnection({ ...Object.fromEntries(defaults), given, httpsOption: null });
+  const { user } = await longLivedConnection({ ...Object.fromEntries(defaults), given, httpsOption: null });
   for (const change of [() => Bun.write(file, "new\n"), () => Bun.write(file, ""), () => rm(file)]) {
     await change();
     expect(await user?.accounts()).toEqual([{ name: "root", password: "new" }]);

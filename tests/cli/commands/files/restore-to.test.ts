@@ -4,7 +4,7 @@ import { clientFilesIn } from "../../../../src/base/config/tls.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { serverTls } from "../../../../src/net/tls.ts";
 import { RestoreReceiver } from "../../../../src/server/lifecycle/steps/restore-transfer.ts";
-import { holdingPort } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { whileHoldingPort } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -37,7 +37,7 @@ longTest(
     await receiver.expect(order);
     const files = clientFilesIn(`${cluster.directory}/server`);
     const tls = serverTls({ files, allowsPlain: false, onProblem: () => {} }, true);
-    await holdingPort(
+    await whileHoldingPort(
       { ...newServer(cluster.basePort, 0), tls },
       () => waitFor("the backup", () => receiver.isComplete),
       {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { restoreCluster } from "../../../../src/cli/commands/files/restore.ts";
+import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
@@ -70,7 +70,7 @@ longTest(
 
 test("the frontend knows the users and roles of a restored cluster before any server runs", async () => {
   const { fs } = await diskWith(() => null);
-  await restoreCluster(fs, "/backup", "/restored", 3);
+  await restoreClusterFiles(fs, "/backup", "/restored", 3);
   expect([...(await latestUsers(fs, "/restored")).users.keys()]).toEqual(["ann"]);
 });
 
@@ -136,14 +136,14 @@ longTest.each([
   "P1: a restore that is killed at any moment leaves no cluster or a complete one, if %s survives that was not synced",
   async (_, isKept) => {
     const { fs: counting } = await diskWith(() => null);
-    await restoreCluster(counting, "/backup", "/x/restored", 3);
+    await restoreClusterFiles(counting, "/backup", "/x/restored", 3);
     const outcomes = new Set<string>();
     for (let at = 0; at <= counting.operations; at++) {
       // From this operation on every one fails, so nothing is cleaned up.
       const { disk, fs } = await diskWith(({ number }) =>
         number < at ? null : { kind: "refuse", message: "EIO" },
       );
-      await restoreCluster(fs, "/backup", "/x/restored", 3).catch((error: unknown) => {
+      await restoreClusterFiles(fs, "/backup", "/x/restored", 3).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
       });
       disk.crash(() => isKept);
@@ -163,13 +163,13 @@ longTest.each([
 
 longTest("P5: a restore in which one operation fails removes what it has created", async () => {
   const { fs: counting } = await diskWith(() => null);
-  await restoreCluster(counting, "/backup", "/restored", 3);
+  await restoreClusterFiles(counting, "/backup", "/restored", 3);
   // The last operation closes the backup.
   for (let at = 0; at < counting.operations - 1; at++) {
     const { fs } = await diskWith(({ number }) =>
       number === at ? { kind: "refuse", message: "EIO" } : null,
     );
-    await expect(restoreCluster(fs, "/backup", "/restored", 3)).rejects.toMatchObject({ code: "io" });
+    await expect(restoreClusterFiles(fs, "/backup", "/restored", 3)).rejects.toMatchObject({ code: "io" });
     const left = (await fs.listDirectory("/restored")) ?? [];
     expect(left.filter((name) => name !== "frontend.lock")).toEqual([]);
   }
@@ -178,6 +178,8 @@ longTest("P5: a restore in which one operation fails removes what it has created
 test("P6: a restore that fills the disk frees it again", async () => {
   const { disk, fs } = await diskWith(() => null);
   disk.capacityBytes = disk.usedBytes + 2000;
-  await expect(restoreCluster(fs, "/backup", "/restored", 3)).rejects.toMatchObject({ code: "diskFull" });
+  await expect(restoreClusterFiles(fs, "/backup", "/restored", 3)).rejects.toMatchObject({
+    code: "diskFull",
+  });
   expect(await fs.listDirectory("/restored")).toBeNull();
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { restoreCluster } from "../../../../src/cli/commands/files/restore.ts";
+import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.ts";
 import { readFlags } from "../../../../src/cli/etcd/flags.ts";
 import { bumpOf } from "../../../../src/cli/shared/revision-bump.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
@@ -32,7 +32,7 @@ async function restored(from: KvStateMachine | Member, bump: number) {
       ? await from.checkpoint().then(() => from.backup())
       : await snapshotBytes(from, { ...HEADER, position: { index: from.appliedIndex, term: 1 } });
   await fs.writeFile("/backup", bytes);
-  await restoreCluster(fs, "/backup", STATE_DIR, 2, bump);
+  await restoreClusterFiles(fs, "/backup", STATE_DIR, 2, bump);
   const member = await Member.start(fs);
   const { format } = JSON.parse(Buffer.from((await fs.readFile(FILES.stateFile)) ?? []).toString());
   return { fs, member, machine: member.machine, format };

@@ -21,7 +21,7 @@ const ENABLED: readonly AuthChange[] = [...ROOT_USER, { kind: "enable", tokenKey
 function after(...changes: readonly AuthChange[]): AuthState | string {
   let state = new AuthState();
   for (const change of changes) {
-    const next = state.after(change);
+    const next = state.withChange(change);
     if (typeof next === "string") return next;
     state = next;
   }
@@ -134,7 +134,7 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
       const concerned = [...new Set([...keys, ...others])].filter((each) => isInRange(each, asked));
       fc.pre(concerned.length > 0);
       const expected = concerned.every((each) => readable.some((one) => isInRange(each, one)));
-      expect(new PermittedKeys(permissions, "read").include(asked)).toBe(expected);
+      expect(new PermittedKeys(permissions, "read").covers(asked)).toBe(expected);
     }),
     { numRuns: 2000 },
   );
@@ -142,7 +142,7 @@ test("a range is permitted exactly if each of its keys is, by one permission or 
 
 test("an empty range needs a right to its first key", () => {
   const keys = new PermittedKeys([{ range: { start: "b", end: "c" }, access: "read" }], "read");
-  expect([keys.include({ start: "b", end: "a" }), keys.include({ start: "x", end: "a" })]).toEqual([
+  expect([keys.covers({ start: "b", end: "a" }), keys.covers({ start: "x", end: "a" })]).toEqual([
     true,
     false,
   ]);

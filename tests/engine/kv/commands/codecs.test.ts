@@ -3,7 +3,7 @@ import { loadSync } from "protobufjs";
 import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../../../../src/base/protobuf/message-writer.ts";
 import {
-  checkCommand,
+  validateEncodedCommand,
   decodeCommand,
   decodeForApplying,
   encodeCommand,
@@ -12,7 +12,7 @@ import {
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeResult, encodeVersion } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { decodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
-import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { routedCall } from "../command-arbitrary.ts";
 import { listOf } from "../stores.ts";
 
@@ -24,7 +24,7 @@ function nested(number: number, ...fields: Field[]): Field {
   return [number, encodeMessage([UNKNOWN, ...fields])];
 }
 
-function operationOf(...fields: Field[]): Operation {
+function operationOf(...fields: Field[]): KvOperation {
   return decodeOperation(new MessageCursor(encodeMessage([UNKNOWN, ...fields])));
 }
 
@@ -49,7 +49,7 @@ test.each<CommandContent>([
     { request: { clientId: 0, requestId: 2 }, routed: routedCall(3, 1, 1) },
   ]) {
     const bytes = Buffer.concat([encodeMessage([UNKNOWN]), encodeCommand({ ...content, ...ids })]);
-    checkCommand(bytes);
+    validateEncodedCommand(bytes);
     expect(decodeCommand(bytes)).toEqual({ ...content, ...ids });
   }
 });
@@ -71,7 +71,8 @@ test.each<[string, ...Field[]]>([
   ["routerPending is 0", [17, 1], [18, 1]],
   ["routerPending is 2", [17, 1], [18, 1], [20, 2]],
 ])("I2: an invalid command is refused: %s", (why, ...fields) => {
-  for (const read of [checkCommand, decodeCommand]) expect(() => read(encodeMessage(fields))).toThrow(why);
+  for (const read of [validateEncodedCommand, decodeCommand])
+    expect(() => read(encodeMessage(fields))).toThrow(why);
 });
 
 test.each<[string, Field]>([
@@ -159,7 +160,7 @@ test.each([1, 100])(
       routed: { routerId: 1, routerCall: 2, pending: 2 },
     } as const;
     const bytes = encodeCommand(command);
-    expect(checkCommand(bytes)).toBe("operation");
+    expect(validateEncodedCommand(bytes)).toBe("operation");
     expect([decodeForApplying(bytes), decodeForApplying(bytes)]).toEqual([command, command]);
   },
 );

@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import { changesPage } from "../../../../src/engine/kv/history/changes-page.ts";
 import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { longTest } from "../../../long-test.ts";
 import { Stamped } from "./stamped.ts";
 
@@ -48,7 +48,7 @@ test("H1: an expiry names its lease, and a revocation also its caller", () => {
     routerCall: 1,
     pending: 1,
   });
-  expect(machine.changes({ range: ALL_KEYS, firstRevision: 4 }).map(({ stamp }) => stamp)).toEqual([
+  expect(machine.changes({ range: FULL_KEY_RANGE, firstRevision: 4 }).map(({ stamp }) => stamp)).toEqual([
     { timeMs: 2, user: "", address: "", lease: -7n, isExpiry: true },
     { timeMs: 3, user: "eve", address: "10.0.0.1", lease: 2n ** 62n, isExpiry: false },
   ]);
@@ -58,7 +58,7 @@ test("a reader gets only the keys of its sight, and no addresses", () => {
   const machine = new Stamped();
   for (const key of ["a", "b", "c"]) machine.put(key, "", 5, "10.0.0.1 alice");
   const seen = machine.changes(
-    { range: ALL_KEYS, limit: 1 },
+    { range: FULL_KEY_RANGE, limit: 1 },
     { ranges: [singleKey("b")], hasAddresses: false },
   );
   expect(seen).toMatchObject([{ key: "b", stamp: { user: "alice", address: "" } }]);
@@ -81,7 +81,7 @@ longTest("pages of any size, range and order have exactly the changes that were 
   const revisions = fc.integer({ min: 1, max: machine.revision });
   const queries = fc.record({
     range: fc.constantFrom(
-      ALL_KEYS,
+      FULL_KEY_RANGE,
       singleKey("k001"),
       keysWithPrefix("k00"),
       keysWithPrefix("k1"),
@@ -137,7 +137,7 @@ test("after a compaction, a key still shows the version that it had then", () =>
   ];
   expect(machine.changes(query)).toMatchObject(expected);
   expect(machine.changes({ ...query, newestFirst: true })).toMatchObject(expected.toReversed());
-  expect(machine.changes({ ...query, range: ALL_KEYS })[0]).toMatchObject({
+  expect(machine.changes({ ...query, range: FULL_KEY_RANGE })[0]).toMatchObject({
     revision: 150,
     isPreviousCompacted: true,
   });
@@ -154,6 +154,6 @@ test.each([
   const machine = new Stamped();
   for (let n = 0; n < 4; n++) machine.put("a", "", 1);
   machine.compact(4);
-  expect(() => machine.changes({ range: ALL_KEYS, ...fields })).toThrow(why);
+  expect(() => machine.changes({ range: FULL_KEY_RANGE, ...fields })).toThrow(why);
   expect(machine.store.usage.pins).toBe(0);
 });

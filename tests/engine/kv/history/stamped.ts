@@ -5,8 +5,8 @@ import {
   withTime,
 } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { changesPage, type Sight } from "../../../../src/engine/kv/history/changes-page.ts";
-import type { Change, ChangesQuery } from "../../../../src/engine/kv/history/history-types.ts";
+import { changesPage, type Visibility } from "../../../../src/engine/kv/history/changes-page.ts";
+import type { HistoryChange, ChangesQuery } from "../../../../src/engine/kv/history/history-types.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
@@ -34,12 +34,12 @@ export class Stamped extends KvStateMachine {
 
   compact(revision: number): void {
     this.run({ kind: "compact", revision }, 1);
-    while (this.store.reclaimer.tidy(true) !== null);
+    while (this.store.reclaimer.reclaimStep(true) !== null);
   }
 
   /** Returns the changes of all pages. */
-  changes(query: ChangesQuery, sight?: Sight): Change[] {
-    const all: Change[] = [];
+  changes(query: ChangesQuery, sight?: Visibility): HistoryChange[] {
+    const all: HistoryChange[] = [];
     let cursor = query.cursor ?? "";
     do {
       const page = complete(changesPage(this.store, { ...query, cursor }, sight));

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { momentOf } from "../../../../src/engine/kv/history/moment.ts";
-import { isImpossible } from "../../../../src/engine/kv/history/time-search.ts";
+import { resolveRevisionTime } from "../../../../src/engine/kv/history/moment.ts";
+import { isImpossibleTime } from "../../../../src/engine/kv/history/time-search.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
@@ -16,7 +16,7 @@ function write(machine: Stamped, untilRevision: number, errorMs: number): void {
 
 function ask({ store }: KvStateMachine, minute: number): string {
   const [timeMs, nowMs] = [START_MS + minute * MINUTE_MS + 1, START_MS + (store.revision + 1) * MINUTE_MS];
-  const { outcome, revision, lastCandidate = "" } = complete(momentOf(store, { timeMs }, nowMs));
+  const { outcome, revision, lastCandidate = "" } = complete(resolveRevisionTime(store, { timeMs }, nowMs));
   return `${outcome} ${revision} ${lastCandidate}`.trim();
 }
 
@@ -69,5 +69,5 @@ test("times that cluster version 3 has left in the future recover with version 4
 
 test("a time before 2001 comes from a clock that has lost its time, and 0 is only unknown", () => {
   const times = [0, 1, Date.UTC(2001) - 1, Date.UTC(2001)];
-  expect(times.map((timeMs) => isImpossible(timeMs, Date.UTC(2026)))).toEqual([false, true, true, false]);
+  expect(times.map((timeMs) => isImpossibleTime(timeMs, Date.UTC(2026)))).toEqual([false, true, true, false]);
 });

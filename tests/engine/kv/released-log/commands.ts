@@ -1,7 +1,7 @@
 /** Short forms of the commands in recorded logs. */
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { Operation, PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation, PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 
 export const IDS = { request: null, routed: null };
 const REFUSED: Command = { kind: "compact", revision: 0, ...IDS };
@@ -21,18 +21,18 @@ export const set = (key: string, lease = 0n): PutOperation => ({
   lease,
   wantsFormer: true,
 });
-export const all = (...success: Operation[]): Transaction => ({
+export const all = (...success: KvOperation[]): TxnOperation => ({
   kind: "transaction",
   compare: [],
   success,
   failure: [],
 });
-export const run = (operation: PutOperation | Transaction): Command => ({
+export const run = (operation: PutOperation | TxnOperation): Command => ({
   kind: "operation",
   operation,
   ...IDS,
 });
-export const nested = (depth: number): Transaction => (depth === 0 ? all() : all(nested(depth - 1)));
+export const nested = (depth: number): TxnOperation => (depth === 0 ? all() : all(nested(depth - 1)));
 export const compact = (revision: number): Command => ({ kind: "compact", revision, ...IDS });
 export const grant = (lease: bigint): Command => ({ kind: "grantLease", lease, ttlSeconds: 1, ...IDS });
 export const auth = (change: AuthChange): Command => ({ kind: "auth", change, ...IDS });

@@ -1,10 +1,10 @@
 /** Commands on both sides of each limit of the release 08cada9. The numbers are spelled out: they must not follow today's code. */
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { alarm, all, auth, call, compact, grant, IDS, nested, put, run, set, times } from "./commands.ts";
 import { ALL_KEYS } from "./replay.ts";
 
-const KEYS_ONLY: Operation = { ...ALL_KEYS, keysOnly: true };
+const KEYS_ONLY: KvOperation = { ...ALL_KEYS, keysOnly: true };
 const REQUEST: Command = { ...put("a", 1), request: { clientId: 1, requestId: 1 } };
 
 /** 127 ranges of the long key and the former value of "b" count exactly 32 MiB, and `extra` bytes. */

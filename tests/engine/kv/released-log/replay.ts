@@ -2,7 +2,7 @@
 import { hash } from "node:crypto";
 import { LINEAGE_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import type { ApplyResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { scan } from "../scan.ts";
@@ -91,7 +91,7 @@ function fill(machine: KvStateMachine, count: number): void {
   }
 }
 
-function describe(result: CommandResult): string {
+function describe(result: ApplyResult): string {
   if (result.kind === "expired") return result.kind;
   const answer = result.kind === "refused" ? result.why : result.answer;
   if (answer === null || typeof answer === "string") return `${result.kind} ${answer}`;

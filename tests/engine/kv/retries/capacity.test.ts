@@ -19,15 +19,15 @@ test("C3: a client loses its session only when a new one finds no room, and its 
   sessions.remember(1, call(1, 5), null);
   sessions.remember(2, call(client, 5), null);
   for (let id = 2; id < SESSION_CAPACITY; id++) {
-    sessions.makeRoom(call(id, 1));
+    sessions.evictClientSessionIfFull(call(id, 1));
     sessions.remember(id + 1, call(id, 1), null);
   }
-  sessions.makeRoom(call(2, 2));
+  sessions.evictClientSessionIfFull(call(2, 2));
   expect([idsOf(sessions).slice(0, 2), sessions.admission(call(client, 4), true)]).toEqual([
     [1, client],
     "new",
   ]);
-  sessions.makeRoom(call(9999, 1));
+  sessions.evictClientSessionIfFull(call(9999, 1));
   expect(idsOf(sessions).slice(0, 2)).toEqual([1, 2]);
   expect([4, 5, 6].map((number) => sessions.admission(call(client, number), true))).toEqual([
     "expired",

@@ -133,7 +133,7 @@ function afterClients(capacity: number, ...first: readonly Call[]): Sessions {
     1,
   ]);
   for (const [at, call] of [...first, ...others].entries()) {
-    sessions.makeRoom(routedCall(...call));
+    sessions.evictClientSessionIfFull(routedCall(...call));
     sessions.remember(at + 1, routedCall(...call), { revision: at + 2, response: "" });
   }
   return sessions;

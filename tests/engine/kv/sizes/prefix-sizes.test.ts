@@ -4,11 +4,11 @@ import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { prefixSizes } from "../../../../src/engine/kv/sizes/prefix-sizes.ts";
 import type { Sizes, SizesQuery } from "../../../../src/engine/kv/sizes/size-types.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
-import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
 const QUERY: SizesQuery = {
   prefix: "",
-  range: ALL_KEYS,
+  range: FULL_KEY_RANGE,
   containing: "",
   separator: "/",
   limit: 100,
@@ -67,7 +67,7 @@ test("compacted history does not count, whether it is freed or not", () => {
   const store = sample();
   store.compact(store.revision);
   do expect(rows(sizesOf(store))).toEqual(["/a/ 2 30 0", "b:\xff 1 5 0", "/a 1 2 0"]);
-  while (store.reclaimer.tidy(false) !== null);
+  while (store.reclaimer.reclaimStep(false) !== null);
 });
 
 test("only readable keys count, and once if rights overlap", () => {
@@ -99,7 +99,7 @@ test("steps end within the versions of one key, and later writes and compactions
   for (let step = 0; step < 2; step++) {
     expect(steps.next().done).toBe(false);
     write(store, ["/hot", 9], ["b:\xff", null], ["new", 1]).compact(store.revision);
-    while (store.reclaimer.tidy(false) !== null);
+    while (store.reclaimer.reclaimStep(false) !== null);
   }
   expect(complete(steps)).toEqual(expected);
   expect(store.usage.pins).toBe(0);

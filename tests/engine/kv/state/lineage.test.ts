@@ -6,10 +6,10 @@ import {
   lineageFields,
   lineageOf,
   LineageRecorder,
-  MAX_WAYPOINTS,
+  MAX_LINEAGE_SAMPLES,
   NO_LINEAGE,
-  waypointAt,
-  waypointsSinceLoad,
+  sampleChecksumAt,
+  samplesSinceLoad,
   type Lineage,
 } from "../../../../src/engine/kv/state/lineage.ts";
 
@@ -29,9 +29,9 @@ test("K5: the first command, each later election and the entry after it are wayp
   expect(lineageAfter("--")).toEqual(NO_LINEAGE);
   const { waypoints, checksum } = lineageAfter("-ab-cd");
   expect(waypoints.map(({ index }) => index)).toEqual([2, 4, 5]);
-  expect([1, 2, 3].map((index) => waypointAt(waypoints, index))).toEqual([0, crc32("a"), crc32("a")]);
+  expect([1, 2, 3].map((index) => sampleChecksumAt(waypoints, index))).toEqual([0, crc32("a"), crc32("a")]);
   expect(checksum).toBe(crc32("ab4 1 cd"));
-  expect(lineageAfter("a-".repeat(MAX_WAYPOINTS)).waypoints[0]?.index).toBe(MAX_WAYPOINTS + 1);
+  expect(lineageAfter("a-".repeat(MAX_LINEAGE_SAMPLES)).waypoints[0]?.index).toBe(MAX_LINEAGE_SAMPLES + 1);
 });
 
 test("K5: the checksum covers the members of a configuration", () => {
@@ -41,7 +41,7 @@ test("K5: the checksum covers the members of a configuration", () => {
 
 test("K8: a load hides the waypoints before it", () => {
   const { waypoints } = lineageAfter("a-b-");
-  expect(waypointsSinceLoad(waypoints, 3)).toEqual([
+  expect(samplesSinceLoad(waypoints, 3)).toEqual([
     { index: 1, checksum: BEFORE_LOAD },
     ...waypoints.slice(2),
   ]);

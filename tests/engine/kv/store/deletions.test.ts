@@ -14,7 +14,7 @@ function storeAfterDeletions(segmentBytes: number): RevisionStore {
   store.writer.commit();
   for (const prefix of ["a", "b"]) {
     for (const _ of store.writer.deleteRange(keysWithPrefix(prefix), paceOf(store), () => {}))
-      store.reclaimer.tidy(true);
+      store.reclaimer.reclaimStep(true);
     store.writer.put("same revision", "", NO_LEASE);
     store.writer.commit();
     store.writer.put("b99", "again", NO_LEASE);
@@ -44,7 +44,7 @@ function reloaded(store: RevisionStore): RevisionStore {
 
 test("a checkpoint right after a large deletion has all its records, before those of later changes", () => {
   const [postponed, plain] = [storeAfterDeletions(500), storeAfterDeletions(1e6)];
-  expect([postponed.deletions.lackRecords, plain.deletions.lackRecords]).toEqual([true, false]);
+  expect([postponed.deletions.hasDeferredRecords, plain.deletions.hasDeferredRecords]).toEqual([true, false]);
   expect(contentOf(reloaded(postponed))).toEqual(contentOf(plain));
   expect(contentOf(postponed)).toEqual(contentOf(plain));
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { KeyTable } from "../../../../src/engine/kv/store/key-table.ts";
-import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { paceOf, rangeIn, tidy } from "../stores.ts";
 import { longTest } from "../../../long-test.ts";
@@ -41,7 +41,7 @@ longTest.each(Object.entries(ORDERS))(
       [null, 0, 3000],
       ["c", 0, 2000],
     ] as const;
-    const ranges: readonly KeyRange[] = [ALL_KEYS, { start: "0256", end: "2500" }];
+    const ranges: readonly KeyRange[] = [FULL_KEY_RANGE, { start: "0256", end: "2500" }];
     for (const [value, from, to] of steps) {
       const changed = keys.filter((each) => each >= keyOf(from) && each < keyOf(to));
       change(store, changed, value);
@@ -66,7 +66,7 @@ test("a visit finds each key that stays once, while leaves are divided and remov
   change(store, ALL, "");
   const staying = new Set([...ALL.slice(0, 200), ...ALL.slice(1500)]);
   const found: string[] = [];
-  for (let rest: KeyRange | null = ALL_KEYS; rest !== null;) {
+  for (let rest: KeyRange | null = FULL_KEY_RANGE; rest !== null;) {
     const visited: string[] = [];
     rest = store.index.visit(rest, 50, false, (id) => visited.push(store.live(id).key) > 0);
     const stayed = visited.filter((key) => staying.has(key));

@@ -49,7 +49,7 @@ class StoreOnDisk {
         },
       };
       segment.seal();
-      values.wrote(values.size);
+      values.markWritten(values.size);
     }
   }
 

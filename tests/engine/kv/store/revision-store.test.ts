@@ -229,7 +229,7 @@ test("I4: a step frees at most 2,048 changes", () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
   store.compact(store.revision);
-  const steps = [1, 2, 3].map(() => [store.reclaimer.tidy(false), store.history.length]);
+  const steps = [1, 2, 3].map(() => [store.reclaimer.reclaimStep(false), store.history.length]);
   expect(steps).toEqual([
     ["freed", 952],
     ["freed", 1],

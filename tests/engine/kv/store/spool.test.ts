@@ -31,7 +31,7 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
         } else if (kind === "begin") writing ??= spool.unwritten(length % 2 === 0 ? spool.size : 0);
         else if (writing !== null) {
           file = Buffer.concat([file, Buffer.concat(writing).subarray(0, 3 * length)]);
-          spool.wrote(file.length);
+          spool.markWritten(file.length);
           writing = null;
         }
         const read = Buffer.alloc(all.length);

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { decodeCommand, encodeCommand, withTime } from "../../../../src/engine/kv/commands/command-codec.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { Stamped } from "../history/stamped.ts";
 import { loaded, sectionsOf } from "../machines.ts";
@@ -65,10 +65,10 @@ test("V1: times and authors change nothing before cluster version 3", () => {
 test("H3: stamps outlive collections and restarts, and go with the last version of their block", () => {
   let machine = filled();
   machine.compact(900);
-  const expected = machine.changes({ range: ALL_KEYS });
+  const expected = machine.changes({ range: FULL_KEY_RANGE });
   expect(machine.store.segments.collectedBytes).toBeGreaterThan(0);
   machine = restarted(machine);
-  expect(machine.changes({ range: ALL_KEYS })).toEqual(expected);
+  expect(machine.changes({ range: FULL_KEY_RANGE })).toEqual(expected);
   expect(expected[1]?.stamp).toMatchObject({ timeMs: 901, address: "10.0.0.1" });
   expect([2, 500].map((at) => machine.store.stamps.at(at)?.author)).toEqual(["10.0.0.1 first", undefined]);
   machine.delete({ start: "\0", end: null }, 2000);
@@ -91,13 +91,13 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   segments.damaged.onFound = () => {};
   const damage = (revision: number) => {
     const record = stamps.recordOf(revision) ?? expect.unreachable();
-    return segments.damaged.note(record.id, record, "damaged");
+    return segments.damaged.recordDamage(record.id, record, "damaged");
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
-  segments.mend(damaged, copyOf(other.store, damaged.value) as Buffer);
+  segments.repairValue(damaged, copyOf(other.store, damaged.value) as Buffer);
   damage(200).search = "lost";
-  while (machine.store.reclaimer.tidy(true) !== null);
+  while (machine.store.reclaimer.reclaimStep(true) !== null);
   expect(segments.damaged.missing.size).toBe(0);
   const next = restarted(machine);
   expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);

@@ -4,8 +4,8 @@ import * as fc from "fast-check";
 import type { Command, CommandRefusal } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
-import { rangeOf } from "../../../../src/engine/kv/txn/transaction-codec.ts";
-import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import { keyRangeFromEtcd } from "../../../../src/engine/kv/txn/transaction-codec.ts";
+import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { checkChanges } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { pairs, StoreDouble } from "./store-double.ts";
@@ -23,7 +23,7 @@ const revision = fc.nat({ max: 12 });
 const bound = fc.oneof({ weight: 3, arbitrary: fc.constant(0) }, { weight: 1, arbitrary: revision });
 const range = fc
   .tuple(key, fc.constantFrom("", "b", "c\0", "\0", "\0"))
-  .map(([start, end]) => rangeOf(start, end));
+  .map(([start, end]) => keyRangeFromEtcd(start, end));
 
 const put = fc.record({
   kind: fc.constant("put" as const),
@@ -72,7 +72,7 @@ const { transaction } = fc.letrec((tie) => ({
 }));
 
 const ids = { request: fc.constant(null), routed: fc.constant(null) };
-const operation = fc.oneof(put, deletion, transaction).filter((each) => isAllowed(each as Operation));
+const operation = fc.oneof(put, deletion, transaction).filter((each) => isAllowed(each as KvOperation));
 const step = fc.oneof(
   { weight: 9, arbitrary: fc.record({ kind: fc.constant("operation"), operation, ...ids }) },
   {
@@ -85,7 +85,7 @@ const step = fc.oneof(
 ) as fc.Arbitrary<Step>;
 
 /** Whether servers accept the operation from clients. */
-function isAllowed(operation: Operation): boolean {
+function isAllowed(operation: KvOperation): boolean {
   try {
     if (operation.kind === "transaction") checkChanges(operation);
     return true;

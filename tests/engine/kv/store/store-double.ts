@@ -2,11 +2,11 @@ import { byteStringOf } from "../../../../src/base/byte-string.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import type {
-  Comparison,
-  Operation,
+  TxnComparison,
+  KvOperation,
   OperationResult,
   RangeOperation,
-  Transaction,
+  TxnOperation,
   TransactionRefusal,
 } from "../../../../src/engine/kv/txn/transaction.ts";
 import { listOf, type Pair } from "../stores.ts";
@@ -16,7 +16,7 @@ type Content = ReadonlyMap<string, Pair>;
 /** The operations of a transaction that are done, in their order. */
 interface Path {
   readonly succeeded: boolean;
-  readonly operations: readonly (Exclude<Operation, Transaction> | Path)[];
+  readonly operations: readonly (Exclude<KvOperation, TxnOperation> | Path)[];
 }
 
 /**
@@ -76,7 +76,7 @@ export class StoreDouble {
     }
   }
 
-  #pathOf({ compare, success, failure }: Transaction): Path {
+  #pathOf({ compare, success, failure }: TxnOperation): Path {
     const succeeded = compare.every((comparison) => {
       const found = within(this.#now, comparison.range);
       if (found.length === 0) return comparison.field !== "value" && matches(null, comparison);
@@ -109,7 +109,7 @@ export class StoreDouble {
     return { kind: "transaction", succeeded, results };
   }
 
-  #do(operation: Exclude<Operation, Transaction>): OperationResult {
+  #do(operation: Exclude<KvOperation, TxnOperation>): OperationResult {
     switch (operation.kind) {
       case "put": {
         const former = this.#now.get(operation.key);
@@ -167,7 +167,7 @@ function within(content: Content, { start, end }: KeyRange): readonly Pair[] {
   return pairs(content).filter(({ key }) => key >= start && (end === null || key < end));
 }
 
-function matches(pair: Pair | null, { field, relation, operand }: Comparison): boolean {
+function matches(pair: Pair | null, { field, relation, operand }: TxnComparison): boolean {
   const value = pair?.[field] ?? (field === "lease" ? 0n : 0);
   if (relation === "equal") return value === operand;
   if (relation === "notEqual") return value !== operand;

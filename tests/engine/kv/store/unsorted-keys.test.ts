@@ -4,7 +4,7 @@ import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { UnsortedKeys } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
-import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { paceOf } from "../stores.ts";
 
@@ -29,14 +29,14 @@ function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
   const half = Math.ceil(revision / 2);
   const changed: string[] = [];
   store.index.visit(
-    ALL_KEYS,
+    FULL_KEY_RANGE,
     Infinity,
     false,
     (id) => store.numberOf(id, "modRevision") < half || changed.push(store.keyOf(id)) > 0,
     half,
   );
   return {
-    listed: [...store.versionsAt(ALL_KEYS, revision)].map((version) => version?.key),
+    listed: [...store.versionsAt(FULL_KEY_RANGE, revision)].map((version) => version?.key),
     found: keys.map((key) => [store.at(key, half)?.modRevision, store.count({ start: key, end: null })]),
     sums: [size, history.byteLength, leases.get(7n)?.keys],
     changed,

@@ -3,20 +3,20 @@ import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { DEFAULT_TUNING } from "../../../../src/engine/kv/store/tuning.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
-import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY, put, putMany, routedCall } from "../command-arbitrary.ts";
 import { applyAll } from "../machines.ts";
 import { tidy } from "../stores.ts";
 
-const WRITE: Operation = { kind: "put", key: "new", value: "1", lease: 0n, wantsFormer: false };
-const DELETE: Operation = { kind: "delete", range: { start: "k10", end: "k11" }, wantsFormer: true };
+const WRITE: KvOperation = { kind: "put", key: "new", value: "1", lease: 0n, wantsFormer: false };
+const DELETE: KvOperation = { kind: "delete", range: { start: "k10", end: "k11" }, wantsFormer: true };
 
-function transaction(...success: Operation[]) {
+function transaction(...success: KvOperation[]) {
   return { kind: "transaction", compare: [], success, failure: [] } as const;
 }
 
 /** Applies a transaction twice, and reads its answer after further writes and a compaction. */
-function run(stepKeys: number, operations: Operation[]) {
+function run(stepKeys: number, operations: KvOperation[]) {
   const machine = new KvStateMachine(undefined, { ...DEFAULT_TUNING, stepKeys });
   const { store } = machine;
   applyAll(machine, [
@@ -45,7 +45,7 @@ function run(stepKeys: number, operations: Operation[]) {
   return { hasSearched, answer, repetition };
 }
 
-test.each<[string, Operation[], boolean]>([
+test.each<[string, KvOperation[], boolean]>([
   ["after a write", [WRITE, EVERY_KEY], false],
   ["before a write", [EVERY_KEY, DELETE], false],
   ["in a nested transaction", [DELETE, transaction(EVERY_KEY)], false],

@@ -5,14 +5,14 @@ import { MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
-import { KvStateMachine, type CommandResult } from "../../../../src/engine/kv/state-machine.ts";
+import { KvStateMachine, type ApplyResult } from "../../../../src/engine/kv/state-machine.ts";
 import { decodeOperation, encodeOperation } from "../../../../src/engine/kv/txn/transaction-codec.ts";
 import type {
-  Comparison,
-  Operation,
+  TxnComparison,
+  KvOperation,
   PutOperation,
   RangeOperation,
-  Transaction,
+  TxnOperation,
   VersionField,
 } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY, put as putCommand, putMany } from "../command-arbitrary.ts";
@@ -33,26 +33,26 @@ function read(key: string, more: Partial<RangeOperation> = {}): RangeOperation {
 }
 
 function transaction(
-  compare: readonly Comparison[],
-  success: readonly Operation[],
-  failure: readonly Operation[] = [],
-): Transaction {
+  compare: readonly TxnComparison[],
+  success: readonly KvOperation[],
+  failure: readonly KvOperation[] = [],
+): TxnOperation {
   return { kind: "transaction", compare, success, failure };
 }
 
 /** Applies the operation, and returns the kind of its result. */
-function apply(machine: KvStateMachine, operation: Exclude<Operation, RangeOperation>): string {
+function apply(machine: KvStateMachine, operation: Exclude<KvOperation, RangeOperation>): string {
   const command = { kind: "operation", operation, request: null, routed: null } as const;
   const result = machine.apply(machine.appliedIndex + 1, command);
   return result.kind === "refused" ? result.why : result.kind;
 }
 
-function isZero(field: "version" | "createRevision" | "modRevision"): Comparison {
+function isZero(field: "version" | "createRevision" | "modRevision"): TxnComparison {
   return { range: singleKey("missing"), field, relation: "equal", operand: 0 };
 }
 
 /** Returns why the operation is refused when it is decoded. */
-function refusalOf(operation: Operation): string {
+function refusalOf(operation: KvOperation): string {
   try {
     decodeOperation(new MessageCursor(encodeOperation(operation)));
     return "accepted";
@@ -62,7 +62,7 @@ function refusalOf(operation: Operation): string {
 }
 
 /** Returns transactions within each other. */
-function nested(depth: number): Transaction {
+function nested(depth: number): TxnOperation {
   let innermost = transaction([], []);
   for (let level = 1; level < depth; level += 1) innermost = transaction([], [innermost]);
   return innermost;
@@ -174,7 +174,7 @@ describe("a transaction", () => {
     }
   });
 
-  test.each<[string, (key: string) => Operation]>([
+  test.each<[string, (key: string) => KvOperation]>([
     ["former values of puts", (key) => put(key, "", { wantsFormer: true })],
     ["the last key of a range", () => ({ ...EVERY_KEY, limit: 1, order: "descending" })],
     ["a long key", () => ({ ...EVERY_KEY, range: { start: "b", end: "c" } })],
@@ -207,11 +207,11 @@ describe("a transaction", () => {
     const first = machine.apply(1, command);
     const again = machine.apply(2, command);
     expect(first.kind).toBe("applied");
-    expect(again).toEqual({ ...first, kind: "repeated" } as CommandResult);
+    expect(again).toEqual({ ...first, kind: "repeated" } as ApplyResult);
     const late = { ...command, routed: { routerId: 4, routerCall: 2, pending: 1 } };
     const lateAnswer = machine.apply(3, late);
     apply(machine, { kind: "delete", range: singleKey("lock"), wantsFormer: false });
-    expect(machine.apply(5, late)).toEqual({ ...lateAnswer, kind: "repeated" } as CommandResult);
+    expect(machine.apply(5, late)).toEqual({ ...lateAnswer, kind: "repeated" } as ApplyResult);
     expect(machine.size).toBe(0);
   });
 });
@@ -316,7 +316,7 @@ describe("leases", () => {
 });
 
 /** One of each kind. */
-const OPERATIONS: readonly Operation[] = [
+const OPERATIONS: readonly KvOperation[] = [
   put("k\xff", "v\0", { lease: -3n, wantsFormer: true }),
   put("k", null, { lease: null }),
   { kind: "delete", range: { start: "a", end: null }, wantsFormer: true },
@@ -342,7 +342,7 @@ test("operations survive their encoding", () => {
 
 /** Decodes the operation after some of its bytes were changed. */
 function decodeDamaged(
-  operation: Operation,
+  operation: KvOperation,
   changes: readonly (readonly [at: number, byte: number])[],
 ): void {
   const bytes = encodeOperation(operation);
@@ -360,7 +360,7 @@ test("I2: damaged operations are refused, or mean something else", () => {
 });
 
 describe("a request that etcd refuses is refused with the same text:", () => {
-  const many = (count: number): Operation[] => Array<Operation>(count).fill(read("a"));
+  const many = (count: number): KvOperation[] => Array<KvOperation>(count).fill(read("a"));
 
   test.each([
     ["no key to put", put("", "1"), "key is not provided"],
@@ -446,7 +446,7 @@ test.each([3, 600, 70_000])(
         const sent = encodeOperation(
           transaction([{ range: singleKey("k"), field: "value", relation, operand }], []),
         );
-        const decoded = decodeOperation(new MessageCursor(sent)) as Transaction;
+        const decoded = decodeOperation(new MessageCursor(sent)) as TxnOperation;
         expect(encodeOperation(decoded).equals(sent)).toBe(true);
         expect(outcomeIn(machine.store, decoded)).toMatchObject({
           result: { succeeded: expected[relation] },
@@ -463,7 +463,7 @@ test("a result may have exactly 32 MiB, of the values that it returns and 256 by
   store.writer.commit();
   const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
   const deletion = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
-  const outcomeOf = (...operations: Operation[]) => outcomeIn(store, transaction([], operations)).kind;
+  const outcomeOf = (...operations: KvOperation[]) => outcomeIn(store, transaction([], operations)).kind;
   expect(outcomeOf(...full.slice(1), EVERY_KEY)).toBe("refused");
   expect(outcomeOf(...full, read("b"))).toBe("refused");
   expect(outcomeOf(...full, deletion)).toBe("done");

@@ -1,6 +1,6 @@
 /** The comparison of two logs, and the guard's part in single messages. history-guard.test.ts has whole clusters. */
 import { expect, mock, test } from "bun:test";
-import { MAX_WAYPOINTS, NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
+import { MAX_LINEAGE_SAMPLES, NO_LINEAGE } from "../../../../src/engine/kv/state/lineage.ts";
 import { HistoryGuard } from "../../../../src/engine/node/checks/history-guard.ts";
 import { areForked, contradicts, HistoryReader } from "../../../../src/engine/node/checks/log-history.ts";
 import type { NodeContext } from "../../../../src/engine/node/node-parts.ts";
@@ -105,7 +105,7 @@ test.each([
     "forgotten waypoints",
     {
       ...historyOf("1x", 1),
-      waypoints: Array.from({ length: MAX_WAYPOINTS }, () => ({ index: 9, checksum: 1 })),
+      waypoints: Array.from({ length: MAX_LINEAGE_SAMPLES }, () => ({ index: 9, checksum: 1 })),
     },
     false,
     false,

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
-import { ReturnWatch } from "../../../../src/engine/node/checks/return-watch.ts";
+import { PeerReconnectWatch } from "../../../../src/engine/node/checks/return-watch.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
-import { callOnce } from "../../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
@@ -51,7 +51,7 @@ longTest("E15: a candidate with an older log that deposes the leader costs no ti
     await site.sleep(5000);
     const request = { clusterId: site.clusterId, term: 50, candidateId: 0, lastLogIndex: 0, lastLogTerm: 0 };
     for (const { address } of site.machines.slice(1))
-      await callOnce(site.authenticator.asServer, address, "RequestVote", request, 1000);
+      await callMemberOnce(site.authenticator.asServer, address, "RequestVote", request, 1000);
     await site.sleep(1000);
     expect(await leaderOf(site)).toMatchObject({ term: 51 });
   }),
@@ -60,7 +60,7 @@ longTest("E15: a candidate with an older log that deposes the leader costs no ti
 test("E15: a member stands early only with a majority in reach, and overtakes one candidate", () => {
   const configuration = initialConfiguration([0, 1, 2, 3, 4]);
   const state = { leaderId: null, currentTerm: 1, votedFor: null, configuration, reached: 0, stood: 0 };
-  const watch = new ReturnWatch({
+  const watch = new PeerReconnectWatch({
     raft: { status: () => state, memberReturned: () => (state.stood += 1) } as never,
     raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
     transport: { reachPeers: () => state.reached },

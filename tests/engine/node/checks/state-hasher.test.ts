@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { StateHasher, type IndexedHash } from "../../../../src/engine/node/checks/state-hasher.ts";
 import { authCommand } from "../../kv/auth/auth-arbitrary.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -39,7 +39,7 @@ test("D2: a request is too late once the next entry is begun, because the state 
   machine.beginAt(3);
   const keys = Array.from({ length: 10_000 }, (_, n) => [`k${n}`, ""] as const);
   machine.apply(1, putMany(keys));
-  const operation = { kind: "delete", range: ALL_KEYS, wantsFormer: false } as const;
+  const operation = { kind: "delete", range: FULL_KEY_RANGE, wantsFormer: false } as const;
   const command = { kind: "operation", operation, timeMs: 1000, request: null, routed: null } as const;
   expect(machine.begin(2, command)).toBeNull();
   expect(new StateHasher(node).handle(REQUEST)).toMatchObject({ hash: "", isPast: true });
@@ -49,7 +49,7 @@ test("D2: a request is too late once the next entry is begun, because the state 
 const hashesWith = async (user: string): Promise<readonly (IndexedHash | null)[]> => {
   const node = new FakeContext();
   const hasher = new StateHasher(node);
-  const hashes = Promise.all([1, 9].map((index) => hasher.withoutKeys(index)));
+  const hashes = Promise.all([1, 9].map((index) => hasher.hashWithoutKeys(index)));
   hasher.handle(REQUEST);
   for (const [at, name] of ["root", user].entries()) {
     node.machine.apply(at + 1, authCommand({ kind: "addUser", user: name, passwordHash: "h" }));

@@ -18,7 +18,7 @@ function leader(
     onEvent: (event) => void events.push(event),
     raft: { status: () => ({ configuration }) },
   });
-  for (const [id, timeMs] of Object.entries(reports)) time.reported(Number(id), timeMs);
+  for (const [id, timeMs] of Object.entries(reports)) time.recordPeerTime(Number(id), timeMs);
   return { time, events };
 }
 

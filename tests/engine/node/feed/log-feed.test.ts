@@ -20,9 +20,9 @@ test("a mark has the time of its own entry while the next entry runs in steps", 
   const operation = { kind: "delete", range: keysWithPrefix("k"), wantsFormer: false } as const;
   machine.begin(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
   expect(machine.isApplying).toBe(true);
-  expect(feed.present).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
+  expect(feed.currentMark).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
   while (machine.isApplying) machine.resume();
-  expect(feed.present).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
+  expect(feed.currentMark).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
 });
 
 test("the newest 4096 marks are kept, one for each index", () => {

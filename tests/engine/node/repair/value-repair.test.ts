@@ -5,7 +5,7 @@ import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged-values.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
-import type { PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { PutOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
 
@@ -33,7 +33,7 @@ function read(cluster: NodeCluster, id: number, key: string): string | DamagedVa
   }
 }
 
-const commandOf = (operation: PutOperation | Transaction): Command => ({
+const commandOf = (operation: PutOperation | TxnOperation): Command => ({
   kind: "operation",
   operation,
   request: null,
@@ -89,7 +89,7 @@ test("G6: bytes with another checksum are no copy", async () => {
   const cluster = await filled(1, 3);
   damage(cluster, 0, isK1);
   const damaged = read(cluster, 0, "k1") as DamagedValue;
-  cluster.machines.get(0)?.store.segments.mend(damaged, Buffer.from(valueOf("k2")));
+  cluster.machines.get(0)?.store.segments.repairValue(damaged, Buffer.from(valueOf("k2")));
   expect(read(cluster, 0, "k1")).toBe(damaged);
 });
 

@@ -99,7 +99,7 @@ test("D1: before the index is full the history must shrink; then only new keys a
   const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: false } as const;
   void apply({ kind: "operation", operation, ...IDS });
   void apply({ kind: "compact", revision: machine.revision, ...IDS });
-  while (machine.store.reclaimer.tidy(false) !== null);
+  while (machine.store.reclaimer.reclaimStep(false) !== null);
   expect(capacity.shortageFor(put("new"))).toBeNull();
 });
 

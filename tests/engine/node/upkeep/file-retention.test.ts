@@ -77,7 +77,7 @@ test("K2: an archive holds its files however long its agent is silent, also besi
   holding.report("busy", 1000);
   expect(await holding.logFilesAfter(2)).toBe(2);
   await holding.restart();
-  holding.archives.expect(["silent"]);
+  holding.archives.setExpected(["silent"]);
   holding.report("silent", 0);
   expect(await holding.logFilesAfter(5)).toBe(2);
   holding.report("silent", first + 1);
@@ -176,7 +176,7 @@ test("K2, P15: at the only voter, an archive that fills the budget costs no othe
   const holding = await Holding.create();
   holding.raft.voters = [1];
   holding.holds.budgetBytes = 3000;
-  holding.archives.expect(["silent"]);
+  holding.archives.setExpected(["silent"]);
   for (let n = 0; n < 12; n++) {
     holding.report("busy", holding.member.durableIndex + 1);
     await holding.checkpoint();

@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { StoreUpkeep } from "../../../../src/engine/node/upkeep/store-upkeep.ts";
+import { StoreMaintenance } from "../../../../src/engine/node/upkeep/store-upkeep.ts";
 import { put } from "../../kv/command-arbitrary.ts";
 import { applyAll } from "../../kv/machines.ts";
 import { FakeContext } from "../fake-context.ts";
@@ -10,7 +10,7 @@ test("values are written again after a pause if the disk was full", async () => 
   const spill = spyOn(node.storage, "spill").mockImplementationOnce(() =>
     Promise.reject(new RaftKvError("diskFull", "full")),
   );
-  const upkeep = new StoreUpkeep(node.context);
+  const upkeep = new StoreMaintenance(node.context);
   node.machine.store.segments.writeFailed();
   for (const calls of [1, 1, 2, 2]) {
     upkeep.update();
@@ -25,7 +25,7 @@ test("P5, G13: values are written during a write-back, whose failure stops the n
   const fsync = Promise.withResolvers<void>();
   const writeBack = spyOn(node.storage, "writeBack").mockResolvedValueOnce().mockReturnValue(fsync.promise);
   const spill = spyOn(node.storage, "spill");
-  const upkeep = new StoreUpkeep(node.context);
+  const upkeep = new StoreMaintenance(node.context);
   for (let chunks = 0; chunks < 4; chunks++) {
     node.machine.store.segments.writeFailed();
     upkeep.update();
@@ -46,7 +46,7 @@ test.each([
   const { machine } = node;
   const written = Promise.withResolvers<void>();
   spyOn(node.storage, "spill").mockReturnValueOnce(written.promise);
-  const upkeep = new StoreUpkeep(node.context);
+  const upkeep = new StoreMaintenance(node.context);
   const keys = Array.from({ length: 12 }, (_key, n) => `k${n}`);
   applyAll(
     machine,

@@ -3,7 +3,7 @@ import { expect } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { Node } from "../../../../src/engine/node/node.ts";
 import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
@@ -77,12 +77,12 @@ function only(key: string): { readonly start: string; readonly end: string } {
   return { start: key, end: `${key}\0` };
 }
 
-function setting(key: string, value: string, lease: bigint = 0n): Operation {
+function setting(key: string, value: string, lease: bigint = 0n): KvOperation {
   return { kind: "put", key, value, lease, wantsFormer: false };
 }
 
 /** As Kubernetes writes. */
-function ifVersion(key: string, version: number, operation: Operation): Command {
+function ifVersion(key: string, version: number, operation: KvOperation): Command {
   const compare = [{ range: only(key), field: "version", relation: "equal", operand: version }] as const;
   return {
     kind: "operation",

@@ -1,6 +1,10 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
-import { adoptAssembly, assembleCopy, findCopy } from "../../../../src/engine/storage/copies/copied-files.ts";
+import {
+  adoptCandidate,
+  findCandidateInCopy,
+  findCopy,
+} from "../../../../src/engine/storage/copies/copied-files.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { EndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
@@ -38,8 +42,8 @@ function inNewPlace(fs: FileSystem): FileSystem {
 /** Resolves to false if the copy is damaged. */
 async function adopt(fs: FileSystem): Promise<boolean> {
   const copy = await findCopy(inNewPlace(fs), FILES);
-  const assembly = copy && (await assembleCopy(fs, FILES, copy));
-  if (assembly !== null) await adoptAssembly(fs, FILES, assembly, term(1));
+  const assembly = copy && (await findCandidateInCopy(fs, FILES, copy));
+  if (assembly !== null) await adoptCandidate(fs, FILES, assembly, term(1));
   return assembly !== null;
 }
 

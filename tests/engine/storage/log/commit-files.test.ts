@@ -14,8 +14,8 @@ onBothFileSystems((fresh) => {
     await fs.makeDirectory(directory);
     const files = new CommitFiles(fs, directory, "a");
     await files.save({ index: 2, term: 1 }, true);
-    expect(await files.take(LOG)).toEqual({ committed: { index: 2, coversServed: true } });
-    expect(await files.take(LOG)).toEqual({ committed: { index: 2, coversServed: false } });
+    expect(await files.consumeAtStart(LOG)).toEqual({ committed: { index: 2, coversServed: true } });
+    expect(await files.consumeAtStart(LOG)).toEqual({ committed: { index: 2, coversServed: false } });
   });
 
   test("P12: what is torn, of another cluster or not in the log is ignored", async () => {
@@ -28,10 +28,10 @@ onBothFileSystems((fresh) => {
       ["a", 2, 2],
     ] as const) {
       await new CommitFiles(fs, directory, cluster).save({ index, term }, true);
-      expect(await files.take(LOG)).toEqual({});
+      expect(await files.consumeAtStart(LOG)).toEqual({});
     }
     await fs.writeFile(`${directory}/${COMMIT_HINT}`, Buffer.from('00000000 {"clus'));
-    expect(await files.take(LOG)).toEqual({});
+    expect(await files.consumeAtStart(LOG)).toEqual({});
   });
 });
 

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { encodeLogFileHeader, readLogFile } from "../../../../src/engine/storage/log/log-file.ts";
-import { DiskLog, type LogParts } from "../../../../src/engine/storage/log/disk-log.ts";
+import { DiskLog, type DiskLogDependencies } from "../../../../src/engine/storage/log/disk-log.ts";
 import { ReplacedFiles } from "../../../../src/engine/storage/retention/replaced-files.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { read } from "../recovery/damaged-server.ts";
@@ -18,7 +18,7 @@ async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
   await fs.makeDirectory("/log");
   await fs.syncDirectory("/");
   const saved: (readonly string[])[] = [];
-  const parts: LogParts = {
+  const parts: DiskLogDependencies = {
     fs,
     directory: "/log",
     owner: IDENTITY,

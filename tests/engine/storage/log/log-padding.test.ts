@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { Random } from "../../../../src/base/random.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { withoutPadding } from "../../../../src/engine/storage/log/log-file.ts";
+import { stripLogPadding } from "../../../../src/engine/storage/log/log-file.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -25,7 +25,7 @@ const GROUPS = ENTRIES.map((entry) => group(entry.index === 1 ? term(1) : null, 
 
 async function paddingOf(fs: FileSystem, path = FIRST): Promise<number> {
   const bytes = (await fs.readFile(path)) ?? expect.unreachable();
-  return bytes.length - withoutPadding(bytes).length;
+  return bytes.length - stripLogPadding(bytes).length;
 }
 
 test("small appends leave padding, which the next process overwrites without calling it a repair", async () => {
@@ -54,7 +54,7 @@ test("a full log file has none, because 08cada9 would refuse it", async () => {
 test.each([1, 2, 10])("P4: a flipped bit %d bytes before the padding is no torn write", async (distance) => {
   const fs = await killedServer(GROUPS);
   const bytes = (await fs.readFile(FIRST)) ?? expect.unreachable();
-  const at = withoutPadding(bytes).length - distance;
+  const at = stripLogPadding(bytes).length - distance;
   await fs.writeFile(FIRST, bytes.with(at, (bytes[at] ?? 0) ^ 4));
   expect((await refusal(readServer(fs, "raft_state"))).code).toBe("corruption");
 });
@@ -62,7 +62,7 @@ test.each([1, 2, 10])("P4: a flipped bit %d bytes before the padding is no torn 
 test("P4: a last record whose end has become a NUL is no torn write", async () => {
   const fs = await killedServer(GROUPS);
   const bytes = (await fs.readFile(FIRST)) ?? expect.unreachable();
-  await fs.writeFile(FIRST, bytes.with(withoutPadding(bytes).length - 1, 0));
+  await fs.writeFile(FIRST, bytes.with(stripLogPadding(bytes).length - 1, 0));
   expect((await refusal(readServer(fs, "raft_state"))).message).toContain("the end of entry 100 is damaged");
 });
 

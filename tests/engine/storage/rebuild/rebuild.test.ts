@@ -44,7 +44,7 @@ import { prepareSnapshot } from "../sample-snapshot.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
-import { mendedSnapshots } from "../../../../src/engine/storage/rebuild/snapshot-copy.ts";
+import { snapshotRepairCandidates } from "../../../../src/engine/storage/rebuild/snapshot-copy.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { longTest } from "../../../long-test.ts";
 
@@ -373,7 +373,9 @@ test("three copies of a snapshot with one intact line each give an intact one", 
   const lines = ["1", "2", "3"].map((text) => encodeTextRecord(text));
   const withOnly = (kept: number): Buffer =>
     Buffer.concat(lines.map((line, at) => (at === kept ? line : Buffer.alloc(line.length))));
-  expect([...mendedSnapshots(withOnly(0), [withOnly(1), withOnly(2)])].at(-1)).toEqual(Buffer.concat(lines));
+  expect([...snapshotRepairCandidates(withOnly(0), [withOnly(1), withOnly(2)])].at(-1)).toEqual(
+    Buffer.concat(lines),
+  );
 });
 
 test("P17: a member that is killed in a rebuild keeps its mark as long as its log", async () => {

@@ -12,7 +12,7 @@ import {
 import {
   countRebuilds,
   keepDamagedFile,
-  keepWhileRunning,
+  saveDamagedCopyUnsynced,
 } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { hasIntactEnd, readFragment } from "../../../../src/engine/storage/rebuild/log-fragment.ts";
 import {
@@ -245,7 +245,7 @@ test("the mark of damage is removed, and only the copies of rebuilds are counted
   await markDamaged(fs, FILES);
   await unmarkDamaged(fs, FILES);
   expect(isMarkedDamaged(fs, FILES)).toBe(false);
-  await keepWhileRunning(fs, DIRECTORY, STATE);
+  await saveDamagedCopyUnsynced(fs, DIRECTORY, STATE);
   expect(await read(fs, `${DIRECTORY}/damaged-running-1-server_1.json`)).toEqual(await read(fs, STATE));
   await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(1) });
   expect(await countRebuilds(disk.durableCopy().mount(), FILES)).toBe(1);

@@ -9,7 +9,7 @@ import {
 import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-proof.ts";
 import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { localSource, readFrom } from "../../../../src/engine/storage/rebuild/file-source.ts";
-import { emptyFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
+import { resetFilesForRejoin } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
 import { logFileName, valueFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
@@ -50,7 +50,12 @@ async function filledDisk() {
 }
 
 const rejoin = (fs: FileSystem) =>
-  emptyFiles(fs, FILES, { ...IDENTITY, incarnation: 20 }, hardStateOfIncarnation({ index: 20, term: 1 }, 1));
+  resetFilesForRejoin(
+    fs,
+    FILES,
+    { ...IDENTITY, incarnation: 20 },
+    hardStateOfIncarnation({ index: 20, term: 1 }, 1),
+  );
 
 /** A search in memory ends before the next turn of the event loop. */
 async function copiesIn(spares: SpareCopies, keys = KEYS) {

@@ -1,7 +1,7 @@
 /** What stays behind when an operation on the files of a server ends or fails. */
 import { expect, test } from "bun:test";
 import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
-import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { DraftFile } from "../../../../src/engine/storage/fs/draft-file.ts";
 import {
   createServerStorage,
@@ -41,7 +41,7 @@ function failing(operation: string, message = "EIO"): FaultPlan {
 async function beginningFromBackup() {
   const fs = new MemoryDisk().mount();
   await writeSnapshot(fs, "/backup");
-  return restoredBeginning(await readSnapshotFile(fs, "/backup"), {
+  return restoredInitialState(await readSnapshotFile(fs, "/backup"), {
     clusterId: "restored",
     members: MEMBERS,
   });

@@ -4,7 +4,7 @@
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 
-import type { Keep } from "../../../../src/sim/world/memory-disk.ts";
+import type { SurvivesCrash } from "../../../../src/sim/world/memory-disk.ts";
 import {
   MemoryDisk,
   type FaultPlan,
@@ -15,7 +15,7 @@ import {
   eraseServer,
   openServerStorage,
 } from "../../../../src/engine/storage/server-storage.ts";
-import type { Recovered } from "../../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../../src/engine/storage/storage.ts";
 import { append, group, IDENTITY, puts, readServer, refusal, term } from "../sample-log.ts";
 import {
   expectReachable,
@@ -47,7 +47,7 @@ function dieAt(number: number, when: "before" | "after"): FaultPlan {
 }
 
 /** Runs a life up to a power loss at the operation with this number. `keep` chooses which unsynced writes survive. */
-async function lifeUntil(life: Life, number: number, when: "before" | "after", keep: Keep) {
+async function lifeUntil(life: Life, number: number, when: "before" | "after", keep: SurvivesCrash) {
   const disk = new MemoryDisk();
   const progress = await live(disk.mount(dieAt(number, when)), life);
   disk.crash(keep);
@@ -92,7 +92,7 @@ async function check(disk: MemoryDisk, progress: Progress, crashAgain = true): P
 }
 
 /** Expects no repairs but deletions: a power loss can undo them, so that the next start repeats them. */
-function expectLeftOvers({ repairs }: Recovered): readonly string[] {
+function expectLeftOvers({ repairs }: RecoveredStorage): readonly string[] {
   for (const repair of repairs) expect(repair).toContain("left over");
   return repairs;
 }
@@ -108,7 +108,7 @@ function randomFrom(seed: number): () => number {
   };
 }
 
-function keepRandomly(seed: number): Keep {
+function keepRandomly(seed: number): SurvivesCrash {
   const random = randomFrom(seed);
   const share = random();
   return () => random() < share;
@@ -267,7 +267,7 @@ describe.each(LIVES)("%s", (_, life) => {
 });
 
 /** Returns what a start finds; null if it refuses. */
-async function startedOrRefused(fs: MemoryFileSystem): Promise<Recovered | null> {
+async function startedOrRefused(fs: MemoryFileSystem): Promise<RecoveredStorage | null> {
   return readServer(fs, STATE_DIR, OPTIONS).catch((error: unknown) => {
     expect(error).toMatchObject({ code: expect.stringMatching(/^(corruption|failedPrecondition)$/) });
     return null;

@@ -4,12 +4,15 @@ import { Random } from "../../../../src/base/random.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvState } from "../../../../src/engine/kv/state/kv-state.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { bumpRevision, readBackupFile, type Backup } from "../../../../src/backup/backup-file.ts";
 import { openDirectoryBackup } from "../../../../src/engine/storage/snapshot/directory-backup.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { forceServerStorage, type Forcing } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
+import {
+  forceServerStorage,
+  type ForceOptions,
+} from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { findSurvivor } from "../../../../src/engine/storage/recovery/stopped-server.ts";
 import { MemoryDisk, type FileOperation } from "../../../../src/sim/world/memory-file-system.ts";
@@ -22,7 +25,7 @@ import { append, configuration, group, IDENTITY, MEMBERS, put, SPREAD, term } fr
 import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "../sample-member.ts";
 import { longTest } from "../../../long-test.ts";
 
-const FORCING: Forcing = { clusterId: "forced", bump: 0, check: async () => {} };
+const FORCING: ForceOptions = { clusterId: "forced", bump: 0, check: async () => {} };
 const ALONE = [{ id: 1, address: "", voter: true }];
 
 function writes(keys: string, value: string): Command {
@@ -36,7 +39,7 @@ async function putAt(member: Member, key: string, timeMs: number): Promise<void>
 /** Returns the keys and the history. */
 function readable({ store }: Pick<KvState, "store">): unknown {
   const found: Pair[] = [];
-  scan(store, ALL_KEYS, store.revision, (version) => found.push(pairOf(version)));
+  scan(store, FULL_KEY_RANGE, store.revision, (version) => found.push(pairOf(version)));
   return [
     store.revision,
     found,
@@ -234,7 +237,7 @@ test.each([0, 1000])(
     await forceServerStorage(fs, STATE_DIR, 1, { ...FORCING, bump });
     const members = [await Member.start(fs)];
     for (const backup of backups) {
-      const beginning = restoredBeginning(await bumpRevision(backup, bump), IDENTITY);
+      const beginning = restoredInitialState(await bumpRevision(backup, bump), IDENTITY);
       members.push(await Member.create(new MemoryDisk().mount(), undefined, beginning));
     }
     const revisions = bump === 0 ? [...kept, 141, 191, 192] : kept;

@@ -5,13 +5,13 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { append, group, IDENTITY, puts, term } from "../sample-log.ts";
 import { writeSnapshot } from "../sample-snapshot.ts";
-import type { Identity } from "../../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
 
 /** The snapshot covers entries 1 to 5 of term 2. The log has entries 6 to 20 of term 3, in segments of about 5. */
 export async function writeInspectedServer(
   fs: FileSystem,
   stateDir: string,
-  identity: Identity = IDENTITY,
+  identity: ServerIdentity = IDENTITY,
 ): Promise<void> {
   const scratch = new MemoryDisk().mount();
   await writeSnapshot(scratch, "/snapshot");

@@ -3,7 +3,7 @@ import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.t
 import type { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { Member, RAISE } from "../sample-member.ts";
 import { changesFrom, pairOf } from "../../kv/stores.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
 import { recordedDisk } from "./recorded.ts";
@@ -19,7 +19,7 @@ async function raise(member: Member): Promise<void> {
 function contentOf({ machine }: Member): unknown {
   const { store } = machine;
   return {
-    keys: [...store.versionsAt(ALL_KEYS, store.revision)].flatMap((each) =>
+    keys: [...store.versionsAt(FULL_KEY_RANGE, store.revision)].flatMap((each) =>
       each === null ? [] : [pairOf(each)],
     ),
     changes: changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [

@@ -6,7 +6,7 @@ import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.t
 import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
 import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { recordedDisk, replay } from "./recorded.ts";
-import { readNamed } from "../../../../src/engine/storage/recovery/log-recovery.ts";
+import { readRequiredFile } from "../../../../src/engine/storage/recovery/log-recovery.ts";
 import { longTest } from "../../../long-test.ts";
 
 const DISK = await recordedDisk("d319305");
@@ -24,18 +24,18 @@ async function filesOf(fs: FileSystem): Promise<Record<string, string>> {
   const names = ((await fs.listDirectory(SERVER)) ?? []).filter((name) => !OF_EVERY_START.has(name));
   const files: Record<string, string> = {};
   for (const path of [`${SERVER}.json`, ...names.map((name) => `${SERVER}/${name}`)]) {
-    files[path] = (await readNamed(fs, path)).toString("latin1");
+    files[path] = (await readRequiredFile(fs, path)).toString("latin1");
   }
   return files;
 }
 
 async function changeLog(fs: FileSystem, change: (bytes: Buffer) => Buffer): Promise<void> {
-  await fs.writeFile(LOG, change(Buffer.from(await readNamed(fs, LOG))));
+  await fs.writeFile(LOG, change(Buffer.from(await readRequiredFile(fs, LOG))));
 }
 
 async function changeState(fs: FileSystem, changes: object): Promise<void> {
   const fields = {
-    ...JSON.parse(`${await readNamed(fs, `${SERVER}.json`)}`),
+    ...JSON.parse(`${await readRequiredFile(fs, `${SERVER}.json`)}`),
     ...changes,
     checksum: undefined,
   };
@@ -170,7 +170,7 @@ test.each<[string, Change]>([
 
 test("P4: a backup that is changed or cut short is refused", async () => {
   const fs = DISK.durableCopy().mount();
-  const whole = Buffer.from(await readNamed(fs, "/backup"));
+  const whole = Buffer.from(await readRequiredFile(fs, "/backup"));
   for (let at = whole.length - 1; at >= 0; at -= 11) {
     for (const bytes of [whole.subarray(0, at), Buffer.from(whole).fill("#", at, at + 1)]) {
       await fs.writeFile("/backup", bytes);

@@ -5,7 +5,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import type { Recovered } from "../../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../../src/engine/storage/storage.ts";
 
 /** Use `durableCopy` for a disk to change. */
 export async function recordedDisk(commit: string): Promise<MemoryDisk> {
@@ -26,7 +26,7 @@ export async function replay(
   fs: FileSystem,
   stateDir: string,
   id: number,
-): Promise<Recovered & { readonly machine: KvStateMachine }> {
+): Promise<RecoveredStorage & { readonly machine: KvStateMachine }> {
   const { storage, recovered } = await openServerStorage(fs, stateDir, id);
   // The values of a checkpoint are read from its open segments.
   if (!recovered.snapshot?.segmentList) await storage.close();

@@ -7,7 +7,7 @@ import { chooseCluster } from "../../../../src/backup/archive/choice.ts";
 import { verifyCluster } from "../../../../src/backup/archive/verification.ts";
 import { DirectoryStore } from "../../../../src/backup/objects/directory-store.ts";
 import { EnvelopeStore } from "../../../../src/backup/objects/envelope.ts";
-import { readLines } from "../../../../src/backup/json-lines.ts";
+import { readJsonLines } from "../../../../src/backup/json-lines.ts";
 import { KvStateLoader } from "../../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
@@ -15,7 +15,7 @@ import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { inspectLog, inspectSnapshot } from "../../../../src/backup/inspection.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
-import { chunksOf } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
+import { readFileInChunks } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
@@ -122,7 +122,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a2
         expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
         expectRetryIds(machine);
       }
-      const lines = (await Array.fromAsync(readLines(chunksOf(fs, "/export")))).flat();
+      const lines = (await Array.fromAsync(readJsonLines(readFileInChunks(fs, "/export")))).flat();
       expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
     });
 
@@ -205,5 +205,7 @@ test("O4: a log, a backup and an export of a newer format are refused as newer",
     expect((await inspect(fs, "/newer")).damage?.code).toBe("newer");
   }
   await fs.writeFile("/newer", Buffer.from('{"format":2}\n'));
-  await expect(Array.fromAsync(readLines(chunksOf(fs, "/newer")))).rejects.toThrow("A newer raftkv");
+  await expect(Array.fromAsync(readJsonLines(readFileInChunks(fs, "/newer")))).rejects.toThrow(
+    "A newer raftkv",
+  );
 });

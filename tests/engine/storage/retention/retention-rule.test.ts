@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import {
   applyRetentionRule,
-  bytesOf,
+  totalFileBytes,
   type Hold,
   type ReplacedFile,
 } from "../../../../src/engine/storage/retention/retention-rule.ts";
@@ -46,7 +46,7 @@ test("what stays fits the budget, and a holder that loses a file is reported", (
     fc.property(fc.array(anyHold, { maxLength: 4 }), fc.nat(80), (drawn, budgetBytes) => {
       const holds = drawn.map((fields, at) => hold(`${at}`, ...fields));
       const { toDelete, dropped } = applyRetentionRule(FILES, holds, budgetBytes);
-      expect(bytesOf(FILES) - bytesOf(toDelete)).toBeLessThanOrEqual(budgetBytes);
+      expect(totalFileBytes(FILES) - totalFileBytes(toDelete)).toBeLessThanOrEqual(budgetBytes);
       const losers = drawn.map(([from]) => toDelete.some(({ lastIndex }) => lastIndex >= from));
       expect(holds.map((each) => dropped.includes(each))).toEqual(losers);
     }),

@@ -5,10 +5,14 @@ import { Random } from "../../../../src/base/random.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
-import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE } from "../../../../src/engine/kv/store/revision-store.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { openPart, PIECE_BYTES, spoolFileOf } from "../../../../src/engine/storage/values/segment-reading.ts";
+import {
+  openPart,
+  SEGMENT_CHUNK_BYTES,
+  spoolFileOf,
+} from "../../../../src/engine/storage/values/segment-reading.ts";
 import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { copySegments } from "../../../../src/engine/storage/values/value-files.ts";
 import {
@@ -54,7 +58,7 @@ const LOG: readonly Command[] = [
 function readable({ store, appliedIndex }: Pick<KvStateMachine, "store" | "appliedIndex">): string {
   const found: Pair[] = [];
   for (const at of [Math.max(1, store.compactedRevision), store.revision])
-    scan(store, ALL_KEYS, at, (version) => found.push(pairOf(version)));
+    scan(store, FULL_KEY_RANGE, at, (version) => found.push(pairOf(version)));
   const changes = changesFrom(store, store.compactedRevision).map(({ modRevision, key, value }) => [
     modRevision,
     key,
@@ -345,7 +349,7 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     await member.tidy(steps);
     await member.write(later);
     await member.checkpoint();
-    isDone = member.machine.store.reclaimer.tidy(true) === null;
+    isDone = member.machine.store.reclaimer.reclaimStep(true) === null;
     await member.storage.close();
     const restarted = await Member.start(disk.mount(), tuning);
     await restarted.tidy();
@@ -382,7 +386,7 @@ test("G6: a value that is cut short is reported with the place where its file en
 
 test("a segment that takes several pieces is copied exactly", async () => {
   const fs = new MemoryDisk().mount();
-  const value = "0123456".repeat(PIECE_BYTES / 4);
+  const value = "0123456".repeat(SEGMENT_CHUNK_BYTES / 4);
   const { segments } = new FrozenStore(machineAfter([putMany([["a", value]])]).store, "segments");
   await fs.makeDirectory("/copy");
   expect(await copySegments(fs, "/copy", segments ?? [])).toEqual([1]);

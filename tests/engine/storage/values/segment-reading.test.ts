@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { FULL_KEY_RANGE, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { BlockingReader } from "../../../../src/engine/storage/values/segment-reading.ts";
 
@@ -28,7 +28,7 @@ function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
     const info = segment.info();
     new BlockingReader().load(new SegmentLoader(copy, info, 2), { path: "keys", file, start: 0 }, info.keys);
   }
-  return [...copy.versionsAt(ALL_KEYS, store.revision)].map((version) => version?.key);
+  return [...copy.versionsAt(FULL_KEY_RANGE, store.revision)].map((version) => version?.key);
 }
 
 test("a start loads keys of any length", () => {

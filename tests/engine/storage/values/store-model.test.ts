@@ -5,19 +5,19 @@ import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
-import type { CommandResult } from "../../../../src/engine/kv/state-machine.ts";
-import { ALL_KEYS, type RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import type { ApplyResult } from "../../../../src/engine/kv/state-machine.ts";
+import { FULL_KEY_RANGE, type RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 
 import type { StoreTuning } from "../../../../src/engine/kv/store/tuning.ts";
 import type {
-  Operation,
+  KvOperation,
   OperationResult,
   PutOperation,
   RangeOperation,
-  Transaction,
+  TxnOperation,
 } from "../../../../src/engine/kv/txn/transaction.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
-import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { scan } from "../../kv/scan.ts";
@@ -178,7 +178,7 @@ class Run {
     await fs.writeFile("/backup", await this.#member.backup());
     await using backup = await readBackupFile(fs, "/backup");
     this.#compare(backup.state.store);
-    this.#servers = [await this.#created(restoredBeginning(backup, IDENTITY)), await this.#created()];
+    this.#servers = [await this.#created(restoredInitialState(backup, IDENTITY)), await this.#created()];
   }
 
   /** With nothing left to keep, the segments are mostly alive, and no file stays that nothing names. */
@@ -195,7 +195,7 @@ class Run {
     await member.write({ kind: "put", key: "last", value: "", ...NO_IDS });
     await member.write({ kind: "compact", revision: store.revision, ...NO_IDS });
     await member.tidy();
-    expect([store.history.byteLength, store.versions.count, store.index.count(ALL_KEYS).all]).toEqual([
+    expect([store.history.byteLength, store.versions.count, store.index.count(FULL_KEY_RANGE).all]).toEqual([
       0,
       store.size,
       store.size,
@@ -215,7 +215,7 @@ class Run {
     ]);
     for (const at of [oldest, this.#random.int(oldest, revision), revision]) {
       const found: Pair[] = [];
-      scan(store, ALL_KEYS, at, (version) => found.push(pairOf(version)));
+      scan(store, FULL_KEY_RANGE, at, (version) => found.push(pairOf(version)));
       expect(found).toEqual([...contentAt(at)]);
     }
     const kept = events.filter(([at]) => at >= oldest);
@@ -310,11 +310,11 @@ function isIn({ start, end }: KeyRange, key: string): boolean {
   return key >= start && (end === null || key < end);
 }
 
-function transactionOf(success: readonly Operation[]): Transaction {
+function transactionOf(success: readonly KvOperation[]): TxnOperation {
   return { kind: "transaction", compare: [], success, failure: [] };
 }
 
-function commandOf(operation: Exclude<Operation, RangeOperation>): Command {
+function commandOf(operation: Exclude<KvOperation, RangeOperation>): Command {
   return { kind: "operation", operation, maxResultKeys: 1_000_000, ...NO_IDS };
 }
 
@@ -322,7 +322,7 @@ function textOf(result: OperationResult): string {
   return encodeResult(result).toString("latin1");
 }
 
-function responseOf(command: Command, result: CommandResult): string {
+function responseOf(command: Command, result: ApplyResult): string {
   if (result.kind === "refused") return result.why;
   if (result.kind !== "applied") return result.kind;
   if (command.kind !== "operation") return "";

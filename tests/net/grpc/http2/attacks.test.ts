@@ -8,7 +8,7 @@ import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { HeaderEncoder } from "../../../../src/net/grpc/http2/hpack/header-encoder.ts";
 import { HeaderField } from "../../../../src/net/grpc/http2/hpack/header-table.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
-import { frameMessage, prefixOf } from "../../../../src/net/grpc/message.ts";
+import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
@@ -351,9 +351,9 @@ test("a message that waits for a larger one arrives although its window has grow
   };
   peer.out.windowUpdate(0, 1_000_000);
   peer.headers(1, requestFields(CHAT));
-  peer.data(1, prefixOf(1024 * 1024));
+  peer.data(1, lengthPrefixOf(1024 * 1024));
   peer.headers(3, requestFields(CHAT));
-  send(Buffer.concat([frameMessage(Buffer.alloc(40_000)), prefixOf(30_000)]));
+  send(Buffer.concat([frameMessage(Buffer.alloc(40_000)), lengthPrefixOf(30_000)]));
   await waitFor("the window has grown", () =>
     peer.received.some(({ type, streamId }) => type === FRAME.windowUpdate && streamId === 3),
   );

@@ -3,12 +3,12 @@ import { afterEach, expect, jest, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { ERROR, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
-import { frameMessage, prefixOf } from "../../../../src/net/grpc/message.ts";
+import { frameMessage, lengthPrefixOf } from "../../../../src/net/grpc/message.ts";
 import type { Method, ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { callUnary } from "../../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
@@ -45,7 +45,7 @@ function callAll(port: number, count: number, request: Buffer): Promise<(number 
   const [client, framed] = [newClient(port), frameMessage(request)];
   const one = (): Promise<number | string> =>
     new Promise((resolve) => {
-      callUnary(client, METHOD, framed, { timeoutMs: 50_000 }, (answer, { error }) =>
+      sendUnaryRequest(client, METHOD, framed, { timeoutMs: 50_000 }, (answer, { error }) =>
         resolve(answer?.length ?? String(error)),
       );
     });
@@ -113,7 +113,7 @@ longTest("I4: clients that stop in the middle of large requests do not stop anot
   const { port } = await startServer({}, { maxHeldBytes: 32 * MEBIBYTE });
   const peer = rawClient(port);
   peer.headers(1, requestFields(ECHO));
-  peer.data(1, prefixOf(2 * MEBIBYTE));
+  peer.data(1, lengthPrefixOf(2 * MEBIBYTE));
   peer.call(3, ECHO);
   peer.flush();
   await waitFor("the large request has the room", () => peer.dataOf(3).length > 0);

@@ -1,7 +1,7 @@
 /** Streams whose answers wait for a window or for memory. */
 import { Duplex } from "node:stream";
 import { afterEach, expect, test } from "bun:test";
-import { Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
+import { Http2Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
@@ -20,7 +20,7 @@ async function blockedStreams(windowBytes: number) {
   const seen = { queueReads: 0, encodedAnswers: 0, closeReason: "" };
   const socket = new Duplex({ read() {}, write: (_bytes, _encoding, done) => done() });
   onCleanUp(() => socket.destroy());
-  const connection = new Connection(socket, {
+  const connection = new Http2Connection(socket, {
     role: "server",
     memory: new MemoryBudget(2 * ANSWER.length),
     streamWindowBytes: 65_535,

@@ -12,7 +12,7 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { callUnary } from "../../../../src/net/grpc/server/unary-call.ts";
+import { sendUnaryRequest } from "../../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { Random } from "../../../../src/base/random.ts";
 import { RandomFrames } from "./random-frames.ts";
@@ -154,7 +154,13 @@ async function attackClient(random: Random): Promise<number> {
   const ends: number[] = Array.from({ length: 50 }, () => 0);
   const options = { timeoutMs: Infinity };
   for (const i of ends.keys()) {
-    callUnary(client, "/Echo", frameMessage(Buffer.alloc(i)), options, () => (ends[i] = (ends[i] ?? 0) + 1));
+    sendUnaryRequest(
+      client,
+      "/Echo",
+      frameMessage(Buffer.alloc(i)),
+      options,
+      () => (ends[i] = (ends[i] ?? 0) + 1),
+    );
   }
   const preface = new FrameWriter();
   preface.settings([]);

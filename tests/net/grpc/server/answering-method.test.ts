@@ -1,7 +1,10 @@
 import { afterEach, expect, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
-import { answering, type ServeMessage } from "../../../../src/net/grpc/server/answering-method.ts";
+import {
+  requestResponseStream,
+  type ServeMessage,
+} from "../../../../src/net/grpc/server/answering-method.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { call, newClient, closeAll, startServer } from "../serving.ts";
@@ -13,7 +16,7 @@ afterEach(closeAll);
 
 /** Sends the texts on one stream, ends it, and resolves to the answers. */
 async function answersTo(texts: readonly string[], serve: ServeMessage): Promise<string[]> {
-  const { port } = await startServer({ [PATH]: answering(() => serve, new TurnQueue()) });
+  const { port } = await startServer({ [PATH]: requestResponseStream(() => serve, new TurnQueue()) });
   const stream = new ClientStream(newClient(port), PATH, { timeoutMs: 60_000 });
   for (const text of texts) stream.call.send(frameMessage(Buffer.from(text)));
   stream.call.finish();
@@ -54,7 +57,7 @@ test("an error ends the stream with its status", async () => {
 
 test("a call that is counted late, as after it was held, brings the bytes that it has received", async () => {
   const traffic = { sentBytes: 0, receivedBytes: 0 };
-  const countingLate = answering(
+  const countingLate = requestResponseStream(
     (served) => async (request) => {
       served.countIn(traffic, { sent: 0, received: 0 });
       return request;

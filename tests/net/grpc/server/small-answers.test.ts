@@ -1,7 +1,7 @@
 /** Answers that do not pass through the queue of their stream. */
 import { Duplex } from "node:stream";
 import { afterEach, expect, test } from "bun:test";
-import { Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
+import { Http2Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameReader } from "../../../../src/net/grpc/http2/frame-reader.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
@@ -30,7 +30,7 @@ function openCalls(count: number, windowBytes = 65_535) {
   });
   onCleanUp(() => socket.destroy());
   const calls: ServerCall[] = [];
-  const connection = new Connection(socket, {
+  const connection = new Http2Connection(socket, {
     role: "server",
     memory: new MemoryBudget(2 ** 30),
     streamWindowBytes: 65_535,

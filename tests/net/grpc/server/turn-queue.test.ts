@@ -60,7 +60,7 @@ test("I4: after bulk work, other work gets three turns in a row, and then the qu
   };
   const bulk = (): void => {
     if (events.push("bulk") === 1) defer(() => other(3));
-    queue.rest();
+    queue.pauseAfterBulkWork();
     expect(queue.hasTime).toBe(false);
   };
   for (let n = 0; n < 2; n += 1) queue.add({ run: bulk });
@@ -83,7 +83,7 @@ function bulkWorkBeside(otherMsOf: (turn: number) => number, turns: number) {
     run() {
       nowMs += 0.3;
       count += 1;
-      queue.rest();
+      queue.pauseAfterBulkWork();
       queue.add(bulk, bulk);
     },
   };

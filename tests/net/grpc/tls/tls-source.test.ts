@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { isForSource, type NameService } from "../../../../src/net/grpc/tls/tls-source.ts";
+import { matchesSourceAddress, type NameService } from "../../../../src/net/grpc/tls/tls-source.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { issue } from "../../../harness/issued-certificates.ts";
 
@@ -29,5 +29,5 @@ test.each<[hosts: string[], source: string, expected: boolean]>([
   await using directory = await temporaryDirectory();
   const { certificate } = await issue(directory.path, "member", { hosts });
   const parsed = new X509Certificate(certificate.toString("pem"));
-  expect(await isForSource(parsed, source, ["a.peers.test"], NAMES)).toBe(expected);
+  expect(await matchesSourceAddress(parsed, source, ["a.peers.test"], NAMES)).toBe(expected);
 });

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
-import { Callers } from "../../../../src/server/lifecycle/facts/callers.ts";
+import { CallingClusters } from "../../../../src/server/lifecycle/facts/callers.ts";
 import { Observer } from "../../../../src/server/lifecycle/facts/observer.ts";
 import { examineLog } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import { NOBODY_ASKED, type OwnFiles } from "../../../../src/server/lifecycle/model/facts.ts";
+import { EMPTY_SURVEY, type OwnFiles } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { Platform } from "../../../../src/server/lifecycle/model/platform.ts";
 import { AUTOMATIC, CONTACTS, createFiles, optionsOf } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
@@ -16,11 +16,11 @@ async function observing(platform: Platform | null = null) {
   const observer = new Observer(
     options,
     () => peers.server,
-    new Callers(peers.clock, options.dialer.network.resolver),
+    new CallingClusters(peers.clock, options.dialer.network.resolver),
   );
   const local = await createFiles(peers);
   const observe = async () => {
-    const survey = observer.survey(local, NOBODY_ASKED, { contacts: CONTACTS });
+    const survey = observer.survey(local, EMPTY_SURVEY, { contacts: CONTACTS });
     await peers.outcomeOf(survey, 100);
     return observer.decideWith(local, await survey).facts;
   };
@@ -71,7 +71,7 @@ test("a cluster that has answered stays known while it is silent", async () => {
 
 test("a silent platform is given up after three seconds", async () => {
   const { peers, observer } = await observing(SILENT_PLATFORM);
-  expect(await peers.outcomeOf(observer.askWanted(), 3100)).toMatchObject({
+  expect(await peers.outcomeOf(observer.readDesiredMembers(), 3100)).toMatchObject({
     view: null,
     failure: "no answer within 3000 ms",
   });

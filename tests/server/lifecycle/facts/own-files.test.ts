@@ -3,35 +3,35 @@ import { OTHER_HISTORY_MARK } from "../../../../src/engine/storage/server-files.
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
   discardRemoved,
-  finishPuttingAway,
+  finishSettingAside,
   listRemoved,
-  markFiles,
-  putAway,
-  type Place,
+  writeMembershipMark,
+  setMemberFilesAside,
+  type StateLocation,
 } from "../../../../src/server/lifecycle/facts/own-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { readLocal } from "../../../../src/server/lifecycle/facts/read-local.ts";
-import type { Mark } from "../../../../src/server/lifecycle/model/facts.ts";
+import { readLocalState } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import type { MembershipMark } from "../../../../src/server/lifecycle/model/facts.ts";
 import { AUTOMATIC } from "../scripted-member.ts";
 import { voters } from "../steps/scripted-peers.ts";
 
-const REMOVED: Mark = { clusterId: "a", id: 1, standing: "removed" };
+const REMOVED: MembershipMark = { clusterId: "a", id: 1, standing: "removed" };
 
-async function ownFiles(place: Place): Promise<Mark | null> {
-  const local = await readLocal(place, AUTOMATIC);
+async function ownFiles(place: StateLocation): Promise<MembershipMark | null> {
+  const local = await readLocalState(place, AUTOMATIC);
   return local.kind === "empty"
     ? null
     : { clusterId: local.clusterId, id: local.id, standing: local.standing };
 }
 
-async function withFiles(mark: Mark, disk = new MemoryDisk()): Promise<Place> {
+async function withFiles(mark: MembershipMark, disk = new MemoryDisk()): Promise<StateLocation> {
   const place = { fs: disk.mount(), stateDirectory: "/data" };
-  await markFiles(place, mark);
+  await writeMembershipMark(place, mark);
   await createServerStorage(place.fs, "/data", { clusterId: "a", serverId: 1, members: voters(0, 1, 2) });
   return place;
 }
 
-test.each<[Partial<Mark>, Mark["standing"]]>([
+test.each<[Partial<MembershipMark>, MembershipMark["standing"]]>([
   [{}, "removed"],
   [{ id: 2 }, "member"],
   [{ clusterId: "b" }, "member"],
@@ -46,16 +46,16 @@ test("after a power loss at any step, the files are whole, in their old place or
     const fs = disk.mount(({ number }) =>
       number >= step ? { kind: "refuse", message: "EIO: failed" } : null,
     );
-    isDone = await putAway({ ...place, fs }, REMOVED).then(Boolean, () => false);
+    isDone = await setMemberFilesAside({ ...place, fs }, REMOVED).then(Boolean, () => false);
     disk.crash();
     const next = { ...place, fs: disk.mount() };
-    await finishPuttingAway(next);
+    await finishSettingAside(next);
     const aside = { ...next, stateDirectory: "/data/raftkv-removed-a-1" };
     expect([await ownFiles(next), await ownFiles(aside)].filter(Boolean)).toEqual([REMOVED]);
   }
 });
 
-test.each<[Mark["standing"], string, string, string[]]>([
+test.each<[MembershipMark["standing"], string, string, string[]]>([
   ["removed", "any", "a", []],
   ["removed", "any", "b", ["raftkv-removed-a-1"]],
   ["removed", OTHER_HISTORY_MARK, "a", ["raftkv-replaced-a-1"]],
@@ -64,7 +64,7 @@ test.each<[Mark["standing"], string, string, string[]]>([
 ])("P15: of %s files with the file %s, cluster %s keeps %j", async (standing, file, clusterId, kept) => {
   const place = await withFiles({ ...REMOVED, standing });
   await place.fs.writeFile(`/data/server_1/${file}`, Buffer.of());
-  await putAway(place, await ownFiles(place));
+  await setMemberFilesAside(place, await ownFiles(place));
   for (const files of await listRemoved(place, clusterId)) await discardRemoved(place.fs, files);
   expect(await place.fs.listDirectory("/data")).toEqual(kept);
 });

@@ -5,10 +5,10 @@ import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import {
   FORCE_NOTICE,
   type SurveyQuery,
-  WAITING_HOLDER,
+  WAITING_REPLICA_STATE,
   takeSurvey,
 } from "../../../../src/server/lifecycle/facts/survey.ts";
-import { bareHolder } from "../../../../src/server/lifecycle/model/facts.ts";
+import { minimalReplicaState } from "../../../../src/server/lifecycle/model/facts.ts";
 import { refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "../steps/scripted-peers.ts";
 
@@ -52,8 +52,18 @@ test.each<[Partial<ServerStatus>, Partial<SurveyQuery>, object]>([
 test.each<[Record<string, object>, RaftKvError["code"], SurveyQuery["asks"], object]>([
   [{}, "unavailable", "logs", { kind: "starting", hasFiles: false }],
   [{}, "permissionDenied", "logs", { kind: "starting", hasFiles: true }],
-  [{ [WAITING_HOLDER]: bareHolder("c", LAST) }, "unavailable", "logs", { kind: "holder", last: LAST }],
-  [{ [WAITING_HOLDER]: bareHolder("c", LAST) }, "unavailable", "status", { kind: "starting" }],
+  [
+    { [WAITING_REPLICA_STATE]: minimalReplicaState("c", LAST) },
+    "unavailable",
+    "logs",
+    { kind: "holder", last: LAST },
+  ],
+  [
+    { [WAITING_REPLICA_STATE]: minimalReplicaState("c", LAST) },
+    "unavailable",
+    "status",
+    { kind: "starting" },
+  ],
   [
     { [FORCE_NOTICE]: { id: 2, last: LAST, state: "asking" } },
     "unavailable",

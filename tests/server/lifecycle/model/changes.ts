@@ -1,12 +1,12 @@
 /** A row of a table test lists the changes that lead from a first start of m0 to its facts. */
 import {
   type Facts,
-  type Holder,
-  NOBODY_ASKED,
-  NOTHING_RECALLED,
+  type ReplicaState,
+  EMPTY_SURVEY,
+  NO_REMEMBERED_FACTS,
   type OwnFiles,
-  type Recalled,
-  type Survey,
+  type RememberedFacts,
+  type PeerSurvey,
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
@@ -14,9 +14,9 @@ import {
   type Intent,
   type ManualIntent,
   RESUME_ONLY,
-  automaticOf,
+  asAutomaticIntent,
 } from "../../../../src/server/lifecycle/model/intent.ts";
-import type { ClusterRecord, PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
+import type { PlatformClusterRecord, PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
 import { FILES, NO_FILES, PLATFORM, addressOf, automatic, found, holder, peerName } from "./examples.ts";
 
 export type Change = (facts: Facts) => Partial<Facts>;
@@ -28,7 +28,7 @@ export const ON_PLATFORM = firstStart(automatic(0, PLATFORM, ""), VIEW);
 
 function firstStart(intent: Intent, platformView: PlatformView | null): Facts {
   const survey = {
-    ...NOBODY_ASKED,
+    ...EMPTY_SURVEY,
     view: platformView,
     wanted: [0, 1, 2].map(peerName),
     peers: [found("empty", 1), found("empty", 2)],
@@ -37,7 +37,7 @@ function firstStart(intent: Intent, platformView: PlatformView | null): Facts {
     intent,
     local: NO_FILES,
     survey,
-    recalled: NOTHING_RECALLED,
+    recalled: NO_REMEMBERED_FACTS,
     waitedMs: 60_000,
     leaderlessMs: 60_000,
   };
@@ -66,20 +66,20 @@ export function files(more: Partial<OwnFiles> = {}): Change {
 }
 
 /** The member has files, and has read its log. */
-export function log(more: Partial<Holder> = {}): Change {
+export function log(more: Partial<ReplicaState> = {}): Change {
   return files({ log: holder(0, more) });
 }
 
-export function serving(more: Partial<Holder> = {}): Change {
+export function serving(more: Partial<ReplicaState> = {}): Change {
   return all(log(more), files({ phase: "serving" }));
 }
 
-export function recalls(more: Partial<Recalled>): Change {
+export function recalls(more: Partial<RememberedFacts>): Change {
   return ({ recalled }) => ({ recalled: { ...recalled, ...more } });
 }
 
-export function surveyed(more: Partial<Survey>): Change {
-  return ({ survey }) => ({ survey: { ...NOBODY_ASKED, ...survey, ...more } });
+export function surveyed(more: Partial<PeerSurvey>): Change {
+  return ({ survey }) => ({ survey: { ...EMPTY_SURVEY, ...survey, ...more } });
 }
 
 /** All other addresses are silent. */
@@ -98,10 +98,11 @@ export function size(wantedSize: number): Change {
   );
 }
 
-export function record(clusterId: string, more: Partial<ClusterRecord> = {}): Change {
+export function record(clusterId: string, more: Partial<PlatformClusterRecord> = {}): Change {
   return view({ record: { clusterId, replaced: [], version: "1", ...more } });
 }
 
 export function order(text: string): Change {
-  return (facts) => (automaticOf(facts.intent).platform === null ? flags : view)({ order: text })(facts);
+  return (facts) =>
+    (asAutomaticIntent(facts.intent).platform === null ? flags : view)({ order: text })(facts);
 }

@@ -1,23 +1,27 @@
 /** The pure functions around `decide`, and the parts of its steps that decide.test.ts does not show. */
 import { expect, test } from "bun:test";
-import { contactsOf, recall, recallClaim } from "../../../../src/server/lifecycle/model/contacts.ts";
+import {
+  surveyContacts,
+  rememberSurvey,
+  rememberClaim,
+} from "../../../../src/server/lifecycle/model/contacts.ts";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import {
-  NOBODY_ASKED,
-  NOTHING_RECALLED,
-  type Presence,
-  type Recalled,
+  EMPTY_SURVEY,
+  NO_REMEMBERED_FACTS,
+  type PeerState,
+  type RememberedFacts,
   type SurveyedPeer,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { automaticOf } from "../../../../src/server/lifecycle/model/intent.ts";
+import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import { orderText, parseOrder } from "../../../../src/server/lifecycle/model/order.ts";
 import {
-  UNTOLD,
-  isFromElsewhere,
-  presenceWhileWaiting,
+  UNKNOWN_PEER_STATE,
+  isFromOtherInstallation,
+  peerStateWhileWaiting,
 } from "../../../../src/server/lifecycle/model/own-presence.ts";
 import { addressNamed, nameInOrder, peerNamed } from "../../../../src/server/lifecycle/model/platform.ts";
-import { type Advice, type Obstacle, waitStep } from "../../../../src/server/lifecycle/model/step.ts";
+import { type Advice, type WaitReason, waitStep } from "../../../../src/server/lifecycle/model/step.ts";
 import {
   AUTOMATIC,
   type Change,
@@ -54,7 +58,7 @@ test.each<[string, number[], Change[]]>([
   [
     "the names after five founders",
     [1, 2, 3, 4, 5, 6],
-    [set({ survey: { ...NOBODY_ASKED, wanted: [0, 1, 2, 3, 4].map(peerName) } })],
+    [set({ survey: { ...EMPTY_SURVEY, wanted: [0, 1, 2, 3, 4].map(peerName) } })],
   ],
   ["its neighbours", [0, 1, 2, 3, 4, 7, 8, 9, 10, 11, 13, 14, 15, 16], [flags({ self: peerName(12) })]],
   [
@@ -85,16 +89,16 @@ test.each<[string, number[], Change[]]>([
   ],
 ])("a member asks %s", (_, expected, changes) => {
   const { intent, local, survey, recalled } = changed(AUTOMATIC, changes);
-  const contacts = contactsOf(
-    automaticOf(intent),
+  const contacts = surveyContacts(
+    asAutomaticIntent(intent),
     local.kind === "etcd" ? NO_FILES : local,
-    survey ?? NOBODY_ASKED,
+    survey ?? EMPTY_SURVEY,
     recalled,
   );
   expect(new Set(contacts)).toEqual(new Set(expected.map(addressOf)));
 });
 
-test.each<[string, SurveyedPeer[], Recalled["cluster"]]>([
+test.each<[string, SurveyedPeer[], RememberedFacts["cluster"]]>([
   ["a silent cluster", [], AT_M9],
   ["all members of a cluster without a leader", [holder(1)], { clusterId: "a", addresses: ["m9:1", "m1:1"] }],
   [
@@ -104,22 +108,22 @@ test.each<[string, SurveyedPeer[], Recalled["cluster"]]>([
   ],
   ["the last cluster", [holder(1, { clusterId: "b" })], { clusterId: "b", addresses: ["m1:1"] }],
 ])("a member recalls %s", (_, answers, cluster) => {
-  const before = { ...NOTHING_RECALLED, cluster: AT_M9, view: VIEW };
-  expect(recall(before, { ...NOBODY_ASKED, peers: answers })).toEqual({ ...before, cluster });
+  const before = { ...NO_REMEMBERED_FACTS, cluster: AT_M9, view: VIEW };
+  expect(rememberSurvey(before, { ...EMPTY_SURVEY, peers: answers })).toEqual({ ...before, cluster });
 });
 
 test("a member recalls a claim", () => {
-  expect(recallClaim(NOTHING_RECALLED, { clusterId: "a", id: 0, members: voters(0, 9) })).toMatchObject({
+  expect(rememberClaim(NO_REMEMBERED_FACTS, { clusterId: "a", id: 0, members: voters(0, 9) })).toMatchObject({
     cluster: AT_M9,
     claimedAs: "m0:1",
   });
 });
 
-test.each<[string, Obstacle, Change[], Partial<Presence>]>([
-  ["files of etcd", "noLeader", [set({ local: { kind: "etcd" } })], UNTOLD],
+test.each<[string, WaitReason, Change[], Partial<PeerState>]>([
+  ["files of etcd", "noLeader", [set({ local: { kind: "etcd" } })], UNKNOWN_PEER_STATE],
   ["a manual intent", "listening", [set(MANUAL)], { kind: "empty" }],
   ["a manual intent", "called", [set(MANUAL)], { kind: "empty" }],
-  ["a manual intent", "searching", [set(MANUAL)], UNTOLD],
+  ["a manual intent", "searching", [set(MANUAL)], UNKNOWN_PEER_STATE],
   ["no files", "noLeader", [], { kind: "empty" }],
   ["foreign files", "otherCluster", [log()], { kind: "stopped" }],
   ["an unreadable log", "cannotRun", [files({ log: "unreadable" })], { kind: "stopped" }],
@@ -149,7 +153,7 @@ test.each<[string, Obstacle, Change[], Partial<Presence>]>([
     { mayVote: false, needsForce: true, members: [] },
   ],
 ])("the answer of a member with %s, which waits (%s)", (_, obstacle, changes, expected) => {
-  expect(presenceWhileWaiting(changed(ON_PLATFORM, changes), waitStep(obstacle))).toMatchObject(expected);
+  expect(peerStateWhileWaiting(changed(ON_PLATFORM, changes), waitStep(obstacle))).toMatchObject(expected);
 });
 
 test.each<[string, Change[], Partial<Advice>]>([
@@ -189,7 +193,9 @@ test.each([
 ])("files that list %s, at a pod in %s, are a copy: %p", (address, domain, expected) => {
   const intent = automatic(0, PLATFORM, "");
   const pods = { ...intent.peers, at: (id: number) => ({ ...peerName(id), address: `m${id}.${domain}:1` }) };
-  expect(isFromElsewhere({ ...intent, peers: pods }, { ...FILES, listed: [address, "x:1"] })).toBe(expected);
+  expect(isFromOtherInstallation({ ...intent, peers: pods }, { ...FILES, listed: [address, "x:1"] })).toBe(
+    expected,
+  );
 });
 
 test.each([

@@ -1,11 +1,11 @@
 /** Parts of the facts of the members m0, m1 and so on. By default, three of them have cluster "a", with 10 entries up to term 2. */
 import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
 import {
-  type Holder,
+  type ReplicaState,
   type NoFiles,
   type OwnFiles,
   type SurveyedPeer,
-  bareHolder,
+  minimalReplicaState,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import {
   type AutomaticIntent,
@@ -56,12 +56,12 @@ export function voters(...ids: readonly number[]): Configuration {
   return ids.map((id) => ({ id, address: addressOf(id), voter: true }));
 }
 
-export function holder(id: number, more: Partial<Holder> = {}): SurveyedPeer & Holder {
-  const bare = bareHolder("a", more.last ?? { index: 10, term: 2 });
+export function holder(id: number, more: Partial<ReplicaState> = {}): SurveyedPeer & ReplicaState {
+  const bare = minimalReplicaState("a", more.last ?? { index: 10, term: 2 });
   return { ...bare, id, address: addressOf(id), mayVote: true, members: voters(0, 1, 2), ...more };
 }
 
-export function leader(id: number, more: Partial<Holder> = {}): SurveyedPeer & Holder {
+export function leader(id: number, more: Partial<ReplicaState> = {}): SurveyedPeer & ReplicaState {
   return holder(id, { leaderId: id, ...more });
 }
 
@@ -71,7 +71,7 @@ export function found(kind: Exclude<SurveyedPeer["kind"], "holder">, id: number)
 }
 
 export function automatic(id: number, platform: Platform | null, order: string): AutomaticIntent {
-  const peers = { founders: neverCalled, at: peerName, ordinalOf };
+  const peers = { initialMembers: neverCalled, at: peerName, ordinalOf };
   return { kind: "automatic", self: peerName(id), peers, platform, order, origin: EMPTY_ORIGIN };
 }
 

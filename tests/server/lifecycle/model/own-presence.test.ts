@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isFromElsewhere } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { isFromOtherInstallation } from "../../../../src/server/lifecycle/model/own-presence.ts";
 import type { PeerName } from "../../../../src/server/lifecycle/model/platform.ts";
 import { FILES, PLATFORM, automatic } from "./examples.ts";
 
@@ -19,5 +19,5 @@ test.each([
   const intent = automatic(0, PLATFORM, "");
   const peers = { ...intent.peers, at, ordinalOf: () => null };
   const listed = Array.from({ length }, (_, n) => `${host.replace("N", String(n))}:2380`);
-  expect(isFromElsewhere({ ...intent, peers }, { ...FILES, listed })).toBe(isCopy);
+  expect(isFromOtherInstallation({ ...intent, peers }, { ...FILES, listed })).toBe(isCopy);
 });

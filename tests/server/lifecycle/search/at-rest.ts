@@ -1,12 +1,12 @@
 /** The timing "atRest" (scenarios.ts), which gives up orders of events to afford more faults. */
-import { NOTHING_RECALLED } from "../../../../src/server/lifecycle/model/facts.ts";
+import { NO_REMEMBERED_FACTS } from "../../../../src/server/lifecycle/model/facts.ts";
 import { stepsOf } from "./members.ts";
 import { LONG_MS } from "./observer.ts";
 import { elections } from "./raft.ts";
 import { isManual } from "./scenarios.ts";
 import { type Process, type Transition, type World, atEach, idsOf, machineOf, withMachine } from "./world.ts";
 
-const RESTARTING: Process = { kind: "waiting", answer: { kind: "silent" }, recalled: NOTHING_RECALLED };
+const RESTARTING: Process = { kind: "waiting", answer: { kind: "silent" }, recalled: NO_REMEMBERED_FACTS };
 
 /** Returns the next event of the running members, and its variants with a crash. */
 export function firstPending(world: World): readonly Transition[] {

@@ -1,25 +1,32 @@
 /** Gathers a member's facts from a state, as src/server/lifecycle/facts/ does from disk and network, and asks `decide`. */
 import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
-import { isStranger } from "../../../../src/net/meant-cluster.ts";
-import { contactsOf, recall, recallClaim } from "../../../../src/server/lifecycle/model/contacts.ts";
+import { hasNoMemberAt } from "../../../../src/net/meant-cluster.ts";
+import {
+  surveyContacts,
+  rememberSurvey,
+  rememberClaim,
+} from "../../../../src/server/lifecycle/model/contacts.ts";
 import {
   type Facts,
-  type Holder,
-  NOTHING_RECALLED,
+  type ReplicaState,
+  NO_REMEMBERED_FACTS,
   type NoFiles,
   type OwnFiles,
-  type Presence,
-  type Recalled,
-  type Survey,
+  type PeerState,
+  type RememberedFacts,
+  type PeerSurvey,
   type SurveyedPeer,
-  bareHolder,
-  holdersAmong,
+  minimalReplicaState,
+  replicasAmong,
   isLeading,
   isOnlyVoter,
   ownLog,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { type Intent, RESUME_ONLY, heedsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
-import { UNTOLD, presenceWhileWaiting } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { type Intent, RESUME_ONLY, acceptsClaims } from "../../../../src/server/lifecycle/model/intent.ts";
+import {
+  UNKNOWN_PEER_STATE,
+  peerStateWhileWaiting,
+} from "../../../../src/server/lifecycle/model/own-presence.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { LEADERLESS_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
 import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";
@@ -32,7 +39,7 @@ export const LONG_MS = 60_000;
 /** States have no clocks. At each step, a member may have waited for any of these times. */
 export const WAITS_MS = [LONG_MS, LEADERLESS_MS, 0];
 
-const SILENT: Presence = { kind: "silent" };
+const SILENT: PeerState = { kind: "silent" };
 
 /** A step, and what its effect and the rules need of the facts. To keep all facts would take most of the memory. */
 export interface Decision {
@@ -40,8 +47,8 @@ export interface Decision {
   readonly waitedMs: number;
   readonly heedsClaims: boolean;
   /** What the member answers and recalls, if it waits or the step fails. */
-  readonly answer: Presence;
-  readonly recalled: Recalled;
+  readonly answer: PeerState;
+  readonly recalled: RememberedFacts;
   /** The addresses at which the survey has found files, if the member gives up its own. */
   readonly contacts: readonly string[];
   /** Whether the survey shows that the member's cluster is replaced. */
@@ -50,7 +57,7 @@ export interface Decision {
 
 /** What can be seen of a machine. The contents of its log and its lost disk cannot. */
 interface Appearance {
-  readonly answer: Presence;
+  readonly answer: PeerState;
   readonly toItself: number;
   readonly toOthers: number;
 }
@@ -102,7 +109,7 @@ function appearanceOf(machine: Machine): Appearance {
   return appearance;
 }
 
-function presenceOf({ process, disk: { files, refusedOrder } }: Machine): Presence {
+function presenceOf({ process, disk: { files, refusedOrder } }: Machine): PeerState {
   if (process.kind === "serving" && files) return { ...holderOf(files, process.leaderId), refusedOrder };
   return "answer" in process ? process.answer : SILENT;
 }
@@ -111,13 +118,13 @@ function knowsLog({ process }: Machine): boolean {
   return process.kind === "serving" || ("answer" in process && process.answer.kind === "holder");
 }
 
-function recalledBy({ process }: Machine): Recalled {
-  return "recalled" in process ? process.recalled : NOTHING_RECALLED;
+function recalledBy({ process }: Machine): RememberedFacts {
+  return "recalled" in process ? process.recalled : NO_REMEMBERED_FACTS;
 }
 
 function decisionFrom(step: Step, facts: Facts): Decision {
   const { intent, local, survey, waitedMs } = facts;
-  const holders = holdersAmong(survey?.peers ?? []);
+  const holders = replicasAmong(survey?.peers ?? []);
   const replaced = [
     survey?.view?.record?.replaced ?? [],
     ...holders.map(({ formerClusters }) => formerClusters),
@@ -126,9 +133,9 @@ function decisionFrom(step: Step, facts: Facts): Decision {
   return {
     step: "advice" in step && step.advice ? { ...step, advice: { ...step.advice, members: [] } } : step,
     waitedMs,
-    heedsClaims: heedsClaims(intent),
-    answer: serves ? SILENT : shared(presenceWhileWaiting(facts, step.kind === "wait" ? step : null)),
-    recalled: serves ? NOTHING_RECALLED : shared(facts.recalled),
+    heedsClaims: acceptsClaims(intent),
+    answer: serves ? SILENT : shared(peerStateWhileWaiting(facts, step.kind === "wait" ? step : null)),
+    recalled: serves ? NO_REMEMBERED_FACTS : shared(facts.recalled),
     contacts: step.kind === "giveUp" ? holders.map(({ address }) => address) : NOBODY,
     seesReplacement: local.kind === "files" && replaced.some((ids) => ids.includes(local.clusterId)),
   };
@@ -139,13 +146,13 @@ function decideAnew(world: World, own: Machine, waitedMs: number): Decision {
   const intent = intentOf(world, own);
   let recalled = recalledBy(own);
   const [claimant] =
-    waitedMs > 0 && own.disk.files === null && heedsClaims(intent) ? callersOf(world, own.id) : [];
-  if (claimant) recalled = recallClaim(recalled, { ...holderOf(claimant, null), id: own.id });
+    waitedMs > 0 && own.disk.files === null && acceptsClaims(intent) ? callersOf(world, own.id) : [];
+  if (claimant) recalled = rememberClaim(recalled, { ...holderOf(claimant, null), id: own.id });
   let local = localOf(own, knowsLog(own));
   let asks = process.kind === "serving";
   for (;;) {
     const survey = asks ? surveyOf(world, own.id, intent, local, recalled) : null;
-    if (survey !== null && intent.kind === "automatic") recalled = recall(recalled, survey);
+    if (survey !== null && intent.kind === "automatic") recalled = rememberSurvey(recalled, survey);
     const facts = {
       intent,
       local,
@@ -212,10 +219,10 @@ function membersOf({ voters, learners }: Files): Configuration {
   return [...voters, ...learners].map((id) => ({ id, address: addressOf(id), voter: voters.includes(id) }));
 }
 
-export const holderOf = memoized((files: Files, leaderId: number | null): Holder => {
+export const holderOf = memoized((files: Files, leaderId: number | null): ReplicaState => {
   const { mark, log, learners, configurationIndex, formerClusters } = files;
   return shared({
-    ...bareHolder(mark.clusterId, { index: log.length, term: termOf(log) }),
+    ...minimalReplicaState(mark.clusterId, { index: log.length, term: termOf(log) }),
     id: mark.id,
     leaderId,
     mayVote: mayVote(files),
@@ -227,7 +234,7 @@ export const holderOf = memoized((files: Files, leaderId: number | null): Holder
   });
 });
 
-export function answerOf(world: World, asker: number, machine: Machine): Presence {
+export function answerOf(world: World, asker: number, machine: Machine): PeerState {
   return machine.process.kind === "down" || !reaches(world, asker, machine.id)
     ? SILENT
     : appearanceOf(machine).answer;
@@ -239,8 +246,8 @@ function surveyOf(
   id: number,
   intent: Intent,
   local: NoFiles | OwnFiles,
-  recalled: Recalled,
-): Survey {
+  recalled: RememberedFacts,
+): PeerSurvey {
   const { scenario, outside, machines } = world;
   const failure = outside.withoutApi.includes(id) ? "no answer" : "";
   const view = failure === "" ? outside.view : null;
@@ -256,7 +263,7 @@ function surveyOf(
   if (intent.kind === "automatic" && !hasLeader)
     return {
       ...unasked,
-      peers: ask(world, id, [...contactsOf(intent, local, unasked, recalled), ...listed], "logs"),
+      peers: ask(world, id, [...surveyContacts(intent, local, unasked, recalled), ...listed], "logs"),
     };
   const looksFurther =
     log === null || log.formerClusters.length > 0 || (intent.kind === "automatic" && isOnlyVoter(log));
@@ -280,9 +287,11 @@ export function ask(
     if (address === addressOf(id)) continue;
     const machine = world.machines.find((each) => addressOf(each.id) === address);
     const answer = machine === undefined ? SILENT : answerOf(world, id, machine);
-    if (answer.kind !== "holder") peers.push({ ...(answer.kind === "starting" ? UNTOLD : answer), address });
-    else if (asks === "status" && machine?.process.kind !== "serving") peers.push({ ...UNTOLD, address });
-    else if (isStranger(answer, [...known])) peers.push({ kind: "stranger", address });
+    if (answer.kind !== "holder")
+      peers.push({ ...(answer.kind === "starting" ? UNKNOWN_PEER_STATE : answer), address });
+    else if (asks === "status" && machine?.process.kind !== "serving")
+      peers.push({ ...UNKNOWN_PEER_STATE, address });
+    else if (hasNoMemberAt(answer, [...known])) peers.push({ kind: "stranger", address });
     else {
       peers.push({ ...answer, address });
       for (const member of answer.members) known.add(member.address);

@@ -3,18 +3,18 @@ import { expect } from "bun:test";
 import { decide } from "../../../../src/server/lifecycle/model/decide.ts";
 import {
   type Facts,
-  type Holder,
-  NOTHING_RECALLED,
+  type ReplicaState,
+  NO_REMEMBERED_FACTS,
   ownLog,
 } from "../../../../src/server/lifecycle/model/facts.ts";
-import { automaticOf } from "../../../../src/server/lifecycle/model/intent.ts";
+import { asAutomaticIntent } from "../../../../src/server/lifecycle/model/intent.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { longTest } from "../../../long-test.ts";
 import { type Scenario, scenarioOf } from "./scenarios.ts";
 import { search } from "./search.ts";
 
 function bootstrapsInSpiteOfOrder(facts: Facts): Step {
-  const unordered = decide({ ...facts, intent: { ...automaticOf(facts.intent), order: "" } });
+  const unordered = decide({ ...facts, intent: { ...asAutomaticIntent(facts.intent), order: "" } });
   return unordered.kind === "bootstrap" ? unordered : decide(facts);
 }
 
@@ -29,10 +29,10 @@ function asksOnlyFirstFive(facts: Facts): Step {
   const { local, survey } = facts;
   if (local.kind !== "empty" || survey === null) return decide(facts);
   const peers = survey.peers.filter(({ address }) => /^m[0-4]:/.test(address));
-  return decide({ ...facts, recalled: NOTHING_RECALLED, survey: { ...survey, peers } });
+  return decide({ ...facts, recalled: NO_REMEMBERED_FACTS, survey: { ...survey, peers } });
 }
 
-function withoutTerm<T extends Holder>(holder: T): T {
+function withoutTerm<T extends ReplicaState>(holder: T): T {
   return { ...holder, last: { index: holder.last.index, term: undefined } };
 }
 

@@ -1,6 +1,6 @@
 /** What the operator does. With an automatic intent, it follows what members print. With a manual one, it follows the manual. */
 import { rankSurvivors } from "../../../../src/engine/storage/recovery/survivor-ranking.ts";
-import { type Order, orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import { type RecoveryOrder, orderText } from "../../../../src/server/lifecycle/model/order.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { decisionOf, holderOf } from "./observer.ts";
 import { addLearner, leaderIdOf, leadersOf, lists } from "./raft.ts";
@@ -29,7 +29,7 @@ export interface Command {
   readonly survivor?: number;
 }
 
-export function printedOrder(step: Step): Order | null {
+export function printedOrder(step: Step): RecoveryOrder | null {
   const remedy = "advice" in step ? step.advice?.remedy : null;
   return remedy && "clusterId" in remedy ? remedy : null;
 }

@@ -1,5 +1,5 @@
 /** Drops what can have no further effect, so that fewer states differ. */
-import { NOTHING_RECALLED, type Recalled } from "../../../../src/server/lifecycle/model/facts.ts";
+import { NO_REMEMBERED_FACTS, type RememberedFacts } from "../../../../src/server/lifecycle/model/facts.ts";
 import { addressOf } from "../model/examples.ts";
 import { isManual } from "./scenarios.ts";
 import { memoized, shared } from "./sharing.ts";
@@ -56,7 +56,7 @@ export function relevantAddresses(
 }
 
 /** A record overrules a recalled cluster, and a recalled view counts only while the platform fails. */
-export function relevantRecall(world: World, recalled: Recalled): Recalled {
+export function relevantRecall(world: World, recalled: RememberedFacts): RememberedFacts {
   const { scenario, outside, left } = world;
   if (isManual(scenario)) return recalled;
   const cluster = outside.view?.record ? null : recalled.cluster;
@@ -65,6 +65,14 @@ export function relevantRecall(world: World, recalled: Recalled): Recalled {
 }
 
 const recalling = memoized(
-  (clusterId: string | undefined, addresses: readonly string[] | null, view: Recalled["view"]): Recalled =>
-    shared({ ...NOTHING_RECALLED, cluster: clusterId && addresses ? { clusterId, addresses } : null, view }),
+  (
+    clusterId: string | undefined,
+    addresses: readonly string[] | null,
+    view: RememberedFacts["view"],
+  ): RememberedFacts =>
+    shared({
+      ...NO_REMEMBERED_FACTS,
+      cluster: clusterId && addresses ? { clusterId, addresses } : null,
+      view,
+    }),
 );

@@ -1,9 +1,13 @@
 /** The effects of the steps, as src/server/lifecycle/act.ts has them. A process that has changed its files ends, and starts again later. */
 import { defined } from "../../../../src/base/assert.ts";
-import { type Mark, type Presence, bareHolder } from "../../../../src/server/lifecycle/model/facts.ts";
+import {
+  type MembershipMark,
+  type PeerState,
+  minimalReplicaState,
+} from "../../../../src/server/lifecycle/model/facts.ts";
 import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
-import { NO_CLUSTER, type Order, orderText } from "../../../../src/server/lifecycle/model/order.ts";
-import { UNTOLD } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { NO_CLUSTER, type RecoveryOrder, orderText } from "../../../../src/server/lifecycle/model/order.ts";
+import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-presence.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
 import { relevantAddresses, relevantRecall } from "./reductions.ts";
@@ -92,7 +96,7 @@ function answering(
   world: World,
   id: number,
   decision: Decision,
-  answer: Presence,
+  answer: PeerState,
   kind: "waiting" | "bootstrapping" | "forcing" = "waiting",
 ): World {
   const { process } = machineOf(world, id);
@@ -120,7 +124,11 @@ function create(world: World, files: Files): World {
   });
 }
 
-function firstFiles(mark: Mark, voters: readonly number[], formerClusters: readonly string[]): Files {
+function firstFiles(
+  mark: MembershipMark,
+  voters: readonly number[],
+  formerClusters: readonly string[],
+): Files {
   return {
     mark,
     formerClusters,
@@ -200,9 +208,9 @@ function enter(
   ];
 }
 
-function found(world: World, id: number, order: Order | null): Outcomes {
+function found(world: World, id: number, order: RecoveryOrder | null): Outcomes {
   const replaces = order === null || order.clusterId === NO_CLUSTER ? null : order.clusterId;
-  const mark: Mark = {
+  const mark: MembershipMark = {
     clusterId: nextClusterId(world),
     id,
     standing: "pending",
@@ -239,8 +247,8 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   const { clusterId, last, members, isBlank } = holderOf(files, null);
   if (isBlank) return [failed(world, id, decision)];
   if (process.kind !== "forcing") {
-    const notice: Presence = { ...bareHolder(clusterId, last), id, forceState: "asking" };
-    return [answering(world, id, decision, view === null ? notice : UNTOLD, "forcing")];
+    const notice: PeerState = { ...minimalReplicaState(clusterId, last), id, forceState: "asking" };
+    return [answering(world, id, decision, view === null ? notice : UNKNOWN_PEER_STATE, "forcing")];
   }
   const verdict = judgeForce(
     { clusterId, id, last },
@@ -255,7 +263,7 @@ function force(world: World, id: number, decision: Decision): Outcomes {
   if (verdict.kind === "refuse")
     return [failed(flags.force ? withDisk(world, id, { lastForce: "refused" }) : world, id, decision)];
   const order = flags.force ? FORCE_FLAG : (view?.order ?? flags.order);
-  const mark: Mark = {
+  const mark: MembershipMark = {
     clusterId: nextClusterId(world),
     id,
     standing: "member",

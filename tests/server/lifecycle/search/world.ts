@@ -1,12 +1,12 @@
 /** One state of the search. It is immutable, and equal parts are the same object, so that states compare cheaply. */
 import { defined } from "../../../../src/base/assert.ts";
 import type {
-  Condition,
+  FilesCondition,
   KnownCluster,
-  Mark,
+  MembershipMark,
   OwnFiles,
-  Presence,
-  Recalled,
+  PeerState,
+  RememberedFacts,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
 import type { Scenario } from "./scenarios.ts";
@@ -58,8 +58,8 @@ export type Process =
   | { readonly kind: "serving"; readonly leaderId: number | null }
   | {
       readonly kind: "waiting" | "bootstrapping" | "forcing";
-      readonly answer: Presence;
-      readonly recalled: Recalled;
+      readonly answer: PeerState;
+      readonly recalled: RememberedFacts;
     };
 
 export interface Disk {
@@ -72,9 +72,9 @@ export interface Disk {
 }
 
 export interface Files {
-  readonly mark: Mark;
+  readonly mark: MembershipMark;
   readonly formerClusters: readonly string[];
-  readonly condition: Condition;
+  readonly condition: FilesCondition;
   /** Empty until a member that has joined hears its leader. */
   readonly log: readonly Entry[];
   readonly voters: readonly number[];

@@ -58,7 +58,7 @@ test.each([
 ])(
   "members on several machines (authentication: %p, certificates: %p)",
   async (isAuthEnabled, provesMembers, refusals) => {
-    spyOn(conversion, "requireRecognition").mockImplementation(refuse);
+    spyOn(conversion, "requirePeerAuthentication").mockImplementation(refuse);
     expect(await check({ isAuthEnabled }, { provesMembers })).toMatchObject({ refusals });
   },
 );

@@ -16,8 +16,8 @@ import {
 } from "../../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { askStatus, callOnce } from "../../../../src/net/probe.ts";
-import { convert, requireRecognition } from "../../../../src/server/lifecycle/steps/conversion.ts";
+import { askStatus, callMemberOnce } from "../../../../src/net/probe.ts";
+import { convert, requirePeerAuthentication } from "../../../../src/server/lifecycle/steps/conversion.ts";
 import { encodeUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
@@ -121,7 +121,7 @@ longTest.each(["have converted", "have committed"])(
     peers.set(1, { clusterId, commitIndex: FIRST_POSITION.index });
     expect([await member.run(10), fs.exists(server.secretPath)]).toEqual(["pending", true]);
     const asked = [server.authenticator.dialer, server.authenticator.asServer].map((dialer) =>
-      callOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
+      callMemberOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
     );
     expect(await peers.outcomeOf(Promise.all(asked), 10)).toMatchObject([
       { users: "" },
@@ -176,8 +176,8 @@ test.each([{ id: 0 }, { clusterId: "other", members: voters(7) }])(
 );
 
 test("with authentication, only members on several machines need certificates", () => {
-  expect(() => requireRecognition({ path: "d" }, voters(0))).not.toThrow();
-  expect(() => requireRecognition({ path: "d" }, voters(0, 1))).toThrow("need certificates");
+  expect(() => requirePeerAuthentication({ path: "d" }, voters(0))).not.toThrow();
+  expect(() => requirePeerAuthentication({ path: "d" }, voters(0, 1))).toThrow("need certificates");
 });
 
 test("a member with users and a peer on another machine is not converted without certificates", async () => {

@@ -9,10 +9,10 @@ import { convertedMembers } from "../../../../src/etcd-files/converted-cluster.t
 import { openEtcdDirectory } from "../../../../src/etcd-files/data-directory.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import type { Recovered } from "../../../../src/engine/storage/storage.ts";
+import type { RecoveredStorage } from "../../../../src/engine/storage/storage.ts";
 import { PLAIN_DIALER } from "../../../../src/net/dialer.ts";
 import { convert } from "../../../../src/server/lifecycle/steps/conversion.ts";
-import { holdingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { archiveOf } from "../../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../../src/engine/storage/member-ids.ts";
@@ -59,7 +59,7 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
   return server;
 }
 
-async function recoveredBy({ stateDirectory, id }: NewServer): Promise<Recovered> {
+async function recoveredBy({ stateDirectory, id }: NewServer): Promise<RecoveredStorage> {
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id);
   await storage.close();
   return recovered;
@@ -77,7 +77,7 @@ longTest(
         clusterId: recovered.identity.clusterId,
         ...longIdsField(recovered.identity),
       };
-      await holdingPort(server, () => first, { Status: async () => status });
+      await whileHoldingPort(server, () => first, { Status: async () => status });
       return recovered;
     });
     const all = await Promise.all([first, ...others]);

@@ -16,7 +16,7 @@ import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 import * as restoring from "../../../../src/server/lifecycle/steps/restoring.ts";
 import * as secrets from "../../../../src/server/shared-secret.ts";
 import { openArchiveSource } from "../../../../src/backup/restore-source.ts";
-import { callOnce } from "../../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../../src/net/probe.ts";
 import { checkDisk } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { countedReading } from "../../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../../backup/archive/sample-archive.ts";
@@ -257,7 +257,7 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   ];
   const request = { clusterId: "new", peers: formatPeers(members), id: 1, members };
   const call = (method: "Claim" | "Bootstrap") =>
-    callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 100);
+    callMemberOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 100);
   peers.down(1);
   const created = start(peers, { creation: { ...BOOTSTRAP, id: 1, members }, rejoinsIfListed: true });
   await peers.pass(10);

@@ -4,12 +4,12 @@ import { localSource } from "../../../../src/engine/storage/rebuild/file-source.
 import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
-import { callOnce } from "../../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
 import type { MemberFiles } from "../../../../src/server/files.ts";
 import type { ServerOptions } from "../../../../src/server/options.ts";
 import { rebuild, replaceRetired } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
-import { startOverIfOutgrown } from "../../../../src/server/lifecycle/steps/starting-over.ts";
+import { rejoinIfSnapshotCannotFit } from "../../../../src/server/lifecycle/steps/starting-over.ts";
 import { flip, read, recordStart } from "../../../engine/storage/recovery/damaged-server.ts";
 import { append, group, puts, term } from "../../../engine/storage/sample-log.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
@@ -98,7 +98,13 @@ test("P4: a waiting member says why once, serves its files only while there are 
   const rebuilt = rebuild(server);
   const readAsStranger = () =>
     peers.outcomeOf(
-      callOnce(server.authenticator.dialer, "m0:2380", "ReadFile", { clusterId: "c", name: "state" }, 100),
+      callMemberOnce(
+        server.authenticator.dialer,
+        "m0:2380",
+        "ReadFile",
+        { clusterId: "c", name: "state" },
+        100,
+      ),
       10,
     );
   await peers.pass(1000);
@@ -184,7 +190,7 @@ test.each([true, false])(
     peers.setBoth({ snapshotIndex: 9, snapshotBytes: 1e6, firstLogIndex: 5, lastApplied: 9 });
     peers.clock.setTimer(13_000, () => peers.stopping.abort());
     const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
-    const ended = startOverIfOutgrown(server.process, member, peers.node, peers.stop, async () => {});
+    const ended = rejoinIfSnapshotCannotFit(server.process, member, peers.node, peers.stop, async () => {});
     expect(await peers.outcomeOf(ended, 15_000)).toBe(
       isIntact ? "it has given them up, and rejoins" : undefined,
     );
@@ -210,7 +216,7 @@ test.each([
     const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
     expect(
       await peers.outcomeOf(
-        startOverIfOutgrown(server.process, member, peers.node, peers.stop, async () => {}),
+        rejoinIfSnapshotCannotFit(server.process, member, peers.node, peers.stop, async () => {}),
         15_000,
       ),
     ).toStartWith(outcome);

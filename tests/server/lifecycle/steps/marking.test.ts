@@ -1,12 +1,12 @@
 import { expect, mock, test } from "bun:test";
-import { putAway } from "../../../../src/server/lifecycle/facts/own-files.ts";
-import { readLocal } from "../../../../src/server/lifecycle/facts/read-local.ts";
+import { setMemberFilesAside } from "../../../../src/server/lifecycle/facts/own-files.ts";
+import { readLocalState } from "../../../../src/server/lifecycle/facts/read-local.ts";
 import {
   type Facts,
-  NOBODY_ASKED,
-  NOTHING_RECALLED,
+  EMPTY_SURVEY,
+  NO_REMEMBERED_FACTS,
   type SurveyedPeer,
-  bareHolder,
+  minimalReplicaState,
   filesOf,
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import type { PlatformView } from "../../../../src/server/lifecycle/model/platform.ts";
@@ -17,14 +17,14 @@ import { ScriptedPeers } from "./scripted-peers.ts";
 const address = "m1:2380";
 const REFUSE: MarkStep = { kind: "refuseOrder", text: "c@3:empty", needsRead: false };
 const ANSWERS: readonly SurveyedPeer[] = [
-  { ...bareHolder("d", { index: 1, term: 1 }), address },
+  { ...minimalReplicaState("d", { index: 1, term: 1 }), address },
   { kind: "silent", address: "m2:2380" },
 ];
 
 async function factsOf(peers: ScriptedPeers): Promise<Facts> {
   const local = await createFiles(peers, { ...IDENTITY, formerClusters: ["a", "b"] });
-  const survey = { ...NOBODY_ASKED, peers: ANSWERS };
-  return { intent: AUTOMATIC, local, survey, recalled: NOTHING_RECALLED, waitedMs: 0, leaderlessMs: 0 };
+  const survey = { ...EMPTY_SURVEY, peers: ANSWERS };
+  return { intent: AUTOMATIC, local, survey, recalled: NO_REMEMBERED_FACTS, waitedMs: 0, leaderlessMs: 0 };
 }
 
 test.each<[MarkStep, string, object]>([
@@ -43,7 +43,7 @@ test.each<[MarkStep, string, object]>([
     outcome,
   );
   peers.disk.crash();
-  expect(await readLocal({ ...peers.server, fs: peers.disk.mount() }, AUTOMATIC)).toMatchObject(local);
+  expect(await readLocalState({ ...peers.server, fs: peers.disk.mount() }, AUTOMATIC)).toMatchObject(local);
 });
 
 test("B7: a member gives way even if its disk takes no mark, but an order is void only when that is saved", async () => {
@@ -64,7 +64,7 @@ test("B9: on a platform, the record has the refused order", async () => {
   const facts = {
     ...(await factsOf(peers)),
     intent: { ...AUTOMATIC, platform },
-    survey: { ...NOBODY_ASKED, view },
+    survey: { ...EMPTY_SURVEY, view },
   };
   await saveMark(peers.server, REFUSE, facts);
   expect(platform.swap).toHaveBeenCalledWith(view.record, { clusterId: "c", refused: REFUSE.text });
@@ -76,8 +76,8 @@ test.each([true, false])(
     const peers = new ScriptedPeers();
     const facts = await factsOf(peers);
     await saveMark(peers.server, { kind: "giveUp", standing: "replaced" }, facts);
-    await putAway(peers.server, isComplete ? filesOf(facts) : null);
+    await setMemberFilesAside(peers.server, isComplete ? filesOf(facts) : null);
     const earlier = isComplete ? { clusterId: "c", addresses: [address] } : null;
-    expect(await readLocal(peers.server, AUTOMATIC)).toMatchObject({ kind: "empty", earlier });
+    expect(await readLocalState(peers.server, AUTOMATIC)).toMatchObject({ kind: "empty", earlier });
   },
 );

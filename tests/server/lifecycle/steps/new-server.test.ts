@@ -2,7 +2,7 @@ import { expect } from "bun:test";
 import { connect } from "node:http2";
 import { NO_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
 import { NO_SITES } from "../../../../src/api/http/other-sites.ts";
-import { holdingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { whileHoldingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { failureLine } from "../../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../../net/grpc/serving.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
@@ -33,7 +33,7 @@ longTest(
       port,
       options: { ...DEFAULT_OPTIONS, clientPorts, sites: NO_SITES, version: "" },
     };
-    await holdingPort(server as NewServer, async () => {
+    await whileHoldingPort(server as NewServer, async () => {
       for (const each of [port, client, metrics]) {
         const answers = ["livez", "readyz", "health", "metrics"].map((path) =>
           fetch(`http://127.0.0.1:${each}/${path}`),

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import {
-  untilOutgrown,
-  type Follower,
+  waitUntilSnapshotCannotFit,
+  type FullDiskFollower,
   type OtherVoter,
 } from "../../../../src/server/lifecycle/steps/outgrown-disk.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
@@ -20,10 +20,10 @@ const LEADER: OtherVoter = {
 };
 const OTHER: OtherVoter = { ...LEADER, id: 2, role: "follower" };
 
-function watch(changes: Partial<Follower> = {}) {
+function watch(changes: Partial<FullDiskFollower> = {}) {
   const clock = new VirtualClock();
   const seen = { givesUp: false, reasons: [] as string[] };
-  const follower: Follower = {
+  const follower: FullDiskFollower = {
     clock,
     diskSpace: { isFull: true, hasRefusedSnapshot: false },
     freeBytes: async () => 0,
@@ -36,14 +36,16 @@ function watch(changes: Partial<Follower> = {}) {
     onObstacle: (reason) => seen.reasons.push(reason),
     ...changes,
   };
-  void untilOutgrown(follower, new AbortController().signal).then((givesUp) => (seen.givesUp = givesUp));
+  void waitUntilSnapshotCannotFit(follower, new AbortController().signal).then(
+    (givesUp) => (seen.givesUp = givesUp),
+  );
   return async (seconds: number): Promise<typeof seen> => {
     for (let second = 0; second < seconds; second++) await clock.advance(1000);
     return seen;
   };
 }
 
-function among(...others: readonly (OtherVoter | null)[]): Partial<Follower> {
+function among(...others: readonly (OtherVoter | null)[]): Partial<FullDiskFollower> {
   return { askOtherVoters: async () => others, voterCount: () => others.length + 1 };
 }
 
@@ -58,7 +60,7 @@ test("I9: a follower gives up its files after 10 s without space for a snapshot"
   expect(await after(3)).toEqual({ givesUp: true, reasons: [] });
 });
 
-test.each<[string, Partial<Follower>, string]>([
+test.each<[string, Partial<FullDiskFollower>, string]>([
   ["the data does not fit", { emptyDiskBytes: async () => 55 * MIB }, "would not fit"],
   ["there are two voters", among(LEADER), "fewer than three"],
   ["a voter is silent", among(LEADER, null), "running and voting"],
@@ -78,7 +80,7 @@ test("I9: it keeps them while it applies entries, and when it has caught up", as
   expect((await watch({ appliedIndex: () => 100 })(30)).givesUp).toBe(false);
 });
 
-test.each<[string, Partial<Follower>]>([
+test.each<[string, Partial<FullDiskFollower>]>([
   ["nobody leads", among(OTHER, OTHER)],
   ["its writes succeed", { diskSpace: { isFull: false, hasRefusedSnapshot: false } }],
   ["it lacks descriptors, not space", { freeBytes: async () => 60 * MIB }],

@@ -1,14 +1,14 @@
 import { expect, test, mock } from "bun:test";
 import { isLogFile } from "../../../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../../../src/sim/lifecycle/drive.ts";
-import type { Machine } from "../../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { request, keyValueOf } from "../../../../src/sim/world/clients/etcd-messages.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
 /** Damages the log from the value "lost" on, or removes its file. Resolves to a function that puts the file back. */
-async function loseEntry({ drive }: Machine, what: "end" | "file"): Promise<() => Promise<void>> {
+async function loseEntry({ drive }: SimMachine, what: "end" | "file"): Promise<() => Promise<void>> {
   const fs = drive.disk.mount();
   const path = `${DATA_DIRECTORY}/${drive.volume.files().findLast(({ name }) => isLogFile(name))?.path}`;
   const intact = Buffer.from((await fs.readFile(path)) ?? []);
@@ -22,8 +22,8 @@ async function servesSoon(site: Site): Promise<readonly boolean[]> {
   await site.create();
   await site.sleep(5000);
   behind.kill();
-  await site.require("a write", async () =>
-    site.isGenuine(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
+  await site.requireEventually("a write", async () =>
+    site.isFromRealCluster(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
   );
   for (const machine of site.machines) machine.kill();
   await loseEntry(abstaining, "end");
@@ -48,7 +48,7 @@ async function bootstrap(site: Site, count: number): Promise<void> {
     machine.flags.initialCluster = voters.map(({ address }) => address);
     machine.start();
   }
-  await site.adopt(site.machines[0]);
+  await site.adoptClusterOf(site.machines[0]);
 }
 
 /** The first voter loses its last entry, which it has acknowledged. */
@@ -57,11 +57,11 @@ async function loseEndBesideLearner(site: Site, voters: number): Promise<void> {
   const learner = site.spare;
   await bootstrap(site, voters);
   const add = request("Cluster/MemberAdd", [1, `http://${learner.address}`], [2, 1]);
-  await site.require("a learner", async () => site.isGenuine(await site.call(first, add)));
+  await site.requireEventually("a learner", async () => site.isFromRealCluster(await site.call(first, add)));
   learner.flags.initialCluster = [...first.flags.initialCluster, learner.address];
   learner.flags.state = "existing";
   learner.start();
-  await site.require("the learner serves", () => learner.isServing);
+  await site.requireEventually("the learner serves", () => learner.isServing);
   await site.sleep(2000);
   await site.call(first, request("KV/Put", [1, "k"], [2, "lost"]));
   await site.sleep(2000);
@@ -74,10 +74,12 @@ longTest("P17: one of two voters gets the lost end of its log back, also beside 
   atSite(1, async (site) => {
     const [first] = site.machines;
     await loseEndBesideLearner(site, 2);
-    await site.require("the member votes", () => site.votes(first));
-    await site.adopt(first);
+    await site.requireEventually("the member votes", () => site.isVoting(first));
+    await site.adoptClusterOf(first);
     const read = await site.call(first, request("KV/Range", [1, "k"]));
-    expect(site.isGenuine(read) && read.messages(2).map(keyValueOf)).toMatchObject([{ value: "lost" }]);
+    expect(site.isFromRealCluster(read) && read.messages(2).map(keyValueOf)).toMatchObject([
+      { value: "lost" },
+    ]);
   }),
 );
 
@@ -99,7 +101,7 @@ test("a refused start leaves no empty directory in the place of a missing one", 
     const fs = only.drive.disk.mount();
     await fs.rename(`${DATA_DIRECTORY}/server_0`, `${DATA_DIRECTORY}/moved`);
     only.start();
-    await site.require("a refusal", () => only.lastError !== "");
+    await site.requireEventually("a refusal", () => only.lastError !== "");
     expect(only.lastError).toContain("missing");
     expect(only.drive.volume.root.names()).not.toContain("server_0");
   }));

@@ -2,7 +2,7 @@ import { expect, test, spyOn } from "bun:test";
 import { mkdir, readdir, stat, writeFile } from "node:fs/promises";
 import type { RestoreSource } from "../../../../src/backup/restore-source.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { restoredBeginning } from "../../../../src/engine/storage/recovery/restored-state.ts";
+import { restoredInitialState } from "../../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import {
   openBackup,
@@ -48,7 +48,7 @@ test("a member takes over the values of a base without a copy, and removes what 
     expect(names).toHaveLength(1);
     const { ino } = await stat(`${path}/restoring_0/${names[0]}`);
     const identity = { clusterId: "new", serverId: 0, members: [{ id: 0, address: "", voter: true }] };
-    await createServerStorage(fs, path, identity, restoredBeginning(backup, identity));
+    await createServerStorage(fs, path, identity, restoredInitialState(backup, identity));
     expect((await stat(`${path}/server_0/segment-00000001.values`)).ino).toBe(ino);
   }
   await expect(open(store, path, null, AbortSignal.abort())).rejects.toThrow("stopping");

@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
 import { type HardState, INITIAL_HARD_STATE } from "../../../../src/engine/raft/hard-state.ts";
 import type { SnapshotPosition } from "../../../../src/engine/raft/snapshot-position.ts";
-import type { Identity } from "../../../../src/engine/storage/identity.ts";
+import type { ServerIdentity } from "../../../../src/engine/storage/identity.ts";
 import { COPY_END } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { encodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
-import { type RollCall, callRoll } from "../../../../src/server/lifecycle/steps/roll-call.ts";
+import { type TermPoll, pollTerms } from "../../../../src/server/lifecycle/steps/roll-call.ts";
 import { IDENTITY, refuseAsStarting } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 
 /** How a voter differs from a follower whose log ends at END. */
 interface Voter {
   readonly status?: Partial<ServerStatus> | "waits" | "down";
-  readonly identity?: Partial<Identity>;
+  readonly identity?: Partial<ServerIdentity>;
   readonly hardState?: Partial<HardState>;
   readonly copyEnd?: SnapshotPosition;
 }
@@ -21,13 +21,13 @@ interface Voter {
 const END = { index: 10, term: 2 };
 const LATER = { index: 5, term: 4 };
 const DOWN: Voter = { status: "down" };
-const USUAL: RollCall = { absent: [], hasLeader: false, highestTerm: 3, bound: END, majorityBound: END };
+const USUAL: TermPoll = { absent: [], hasLeader: false, highestTerm: 3, bound: END, majorityBound: END };
 const RAISED = { highestTerm: 4, bound: LATER, majorityBound: LATER };
 const ONE_ABSENT = { absent: voters(2), bound: null };
 const NO_MAJORITY = { ...ONE_ABSENT, majorityBound: null };
 const LEARNER = { id: 3, address: "m3:2380", voter: false };
 
-test.each<[string, Voter, Voter, Partial<RollCall>]>([
+test.each<[string, Voter, Voter, Partial<TermPoll>]>([
   ["a leader", { status: { role: "leader" } }, {}, { hasLeader: true }],
   ["a later saved term", {}, { hardState: { currentTerm: 7 } }, { highestTerm: 7 }],
   ["a shorter log of a later term", { status: { lastLogIndex: 5, lastLogTerm: 4 } }, {}, RAISED],
@@ -76,6 +76,6 @@ test.each<[string, Voter, Voter, Partial<RollCall>]>([
     const hardState = { ...INITIAL_HARD_STATE, currentTerm: 3, ...at(host).hardState };
     return { data: encodeStateFile({ identity, hardState, snapshot: null, log: ["log-00000001.jsonl"] }) };
   };
-  const roll = await peers.outcomeOf(callRoll(peers.server, "c", voters(0, 1, 2)), 100);
+  const roll = await peers.outcomeOf(pollTerms(peers.server, "c", voters(0, 1, 2)), 100);
   expect(roll).toMatchObject({ ...USUAL, ...differences });
 });

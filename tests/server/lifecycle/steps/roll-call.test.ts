@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
 import { putCopyBack, requireAllWrites } from "../../../../src/sim/lifecycle/file-copies.ts";
-import type { Machine } from "../../../../src/sim/lifecycle/machine.ts";
+import type { SimMachine } from "../../../../src/sim/lifecycle/machine.ts";
 import { cutLog, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../recording/simulated-site.ts";
 import { longTest } from "../../../long-test.ts";
 
-type Story = (site: Site, clients: Clients, m0: Machine, m1: Machine, m2: Machine) => Promise<void>;
+type Story = (site: Site, clients: Clients, m0: SimMachine, m1: SimMachine, m2: SimMachine) => Promise<void>;
 
 /** Runs the story when all members are killed, and m2 lacks the last writes. */
 function withOneBehind(story: Story): Promise<void> {
@@ -17,7 +17,7 @@ function withOneBehind(story: Story): Promise<void> {
     await site.create();
     await requireAllWrites(site, clients);
     m2.kill();
-    for (let count = 0; count < 8; count++) await site.require("a write", () => clients.put(m0));
+    for (let count = 0; count < 8; count++) await site.requireEventually("a write", () => clients.put(m0));
     m0.kill();
     m1.kill();
     await story(site, clients, m0, m1, m2);
@@ -25,13 +25,13 @@ function withOneBehind(story: Story): Promise<void> {
 }
 
 /** Starts these members, and resolves to whether they accept a write. */
-function serve(site: Site, clients: Clients, ...machines: [Machine, ...Machine[]]): Promise<boolean> {
+function serve(site: Site, clients: Clients, ...machines: [SimMachine, ...SimMachine[]]): Promise<boolean> {
   for (const machine of machines) machine.start();
   return site.until(() => clients.put(machines[0]), 15_000);
 }
 
 /** Gives the member a copy whose log was read before its mark. */
-function copyUnderWrites(site: Site, machine: Machine): void {
+function copyUnderWrites(site: Site, machine: SimMachine): void {
   cutLog(site, machine);
   putCopyBack(site, machine, machine.drive.volume.copy().root);
 }
@@ -115,7 +115,7 @@ longTest("P20: when all members start together, a copy waits for the only one wi
     const copy = m1.drive.volume.copy().root;
     await requireAllWrites(site, clients);
     m2.kill();
-    await site.require("a write", () => clients.put(m0));
+    await site.requireEventually("a write", () => clients.put(m0));
     m0.kill();
     putCopyBack(site, m1, copy);
     m1.start();

@@ -62,7 +62,13 @@ test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
   ["a damaged users file", "damaged", {}, {}, true],
   ["users in its snapshot", null, { snapshotHasUsers: true }, {}, true],
   ["users in its log", null, IN_LOG, {}, true],
-  ["a users file without authentication", new AuthState().after(ADD_ROOT) as AuthState, IN_LOG, {}, false],
+  [
+    "a users file without authentication",
+    new AuthState().withChange(ADD_ROOT) as AuthState,
+    IN_LOG,
+    {},
+    false,
+  ],
   ["a peer with users", null, {}, HIDING, true],
 ])("whether a damaged member with %s demands a login", async (_, saved, fields, answer, needsLogin) => {
   const peers = new ScriptedPeers();

@@ -12,7 +12,7 @@ import type { Node } from "../../../../src/engine/node/node.ts";
 import type { Member } from "../../../../src/engine/raft/entry.ts";
 import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
 import { services } from "../../../../src/net/wire/definition.ts";
-import type { ServerOptions, ServerProcess } from "../../../../src/server/options.ts";
+import type { ServerOptions, MemberProcess } from "../../../../src/server/options.ts";
 import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
 import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
 import { settingsOf } from "../../../../src/sim/settings.ts";
@@ -38,7 +38,7 @@ export function enabledUsers(...names: readonly string[]): AuthState {
     { kind: "enable", tokenKey: "k" },
     ...names.map((user): AuthChange => ({ kind: "addUser", user, passwordHash: null })),
   ];
-  return changes.reduce((state, change) => state.after(change) as AuthState, new AuthState());
+  return changes.reduce((state, change) => state.withChange(change) as AuthState, new AuthState());
 }
 
 export class ScriptedPeers extends VirtualTime {
@@ -97,7 +97,7 @@ export class ScriptedPeers extends VirtualTime {
       authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, SECRET),
       incidents: { keptDirectories: () => [] },
       metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
-    } as unknown as ServerProcess;
+    } as unknown as MemberProcess;
     const { id, stateDirectory, listening } = options;
     this.server = {
       ...process,

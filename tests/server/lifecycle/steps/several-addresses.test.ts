@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { formatPeers } from "../../../../src/base/config/peers.ts";
 import { askSeeds } from "../../../../src/frontend/seed-search.ts";
-import { callOnce } from "../../../../src/net/probe.ts";
+import { callMemberOnce } from "../../../../src/net/probe.ts";
 import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
 import { BOOTSTRAP, JOINED, REJOINED, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
@@ -40,7 +40,7 @@ test.each([
     peers.set(2, { members: AS_LAST });
     expect(await peers.outcomeOf(started, lateMs)).toBe("pending");
     const id = { clusterId: "c", peers: formatPeers(AS_LAST) };
-    void callOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
+    void callMemberOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
     expect(await peers.outcomeOf(started, 100)).toMatchObject({ clusterId: "c", members: AS_LAST });
   },
 );
@@ -61,7 +61,7 @@ test("P19: a claim reaches a waiting member whose flags name no running one", as
   peers.down(2);
   peers.set(3, { members });
   await peers.pass(100);
-  void callOnce(
+  void callMemberOnce(
     peers.server.authenticator.asServer,
     "m0:2380",
     "Claim",

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { ChangeOutcome } from "../../../../src/engine/node/pending-proposals.ts";
+import type { ConfigurationChangeOutcome } from "../../../../src/engine/node/pending-proposals.ts";
 import { initialConfiguration, type Configuration } from "../../../../src/engine/raft/configuration.ts";
 import { CommittedLog } from "../../../../src/sim/checks/raft/committed-log.ts";
 import { Configurations } from "../../../../src/sim/checks/raft/configurations.ts";
@@ -17,7 +17,10 @@ interface Log {
 }
 
 /** Asks a leader of servers 0 and 1 to remove server 1, and checks this answer. */
-function answering(outcome: ChangeOutcome, { appends, committed }: Log): Promise<ChangeOutcome | null> {
+function answering(
+  outcome: ConfigurationChangeOutcome,
+  { appends, committed }: Log,
+): Promise<ConfigurationChangeOutcome | null> {
   const log = new CommittedLog();
   const configurations = new Configurations(BOTH);
   if (committed !== null) {

@@ -7,7 +7,7 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
-import { hashOf, PlaceHints } from "./place-hints.ts";
+import { hashOf, PositionHints } from "./place-hints.ts";
 import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;
@@ -16,7 +16,7 @@ const SLOT_MASK = 2 * LEAF_KEYS - 1;
 const NEAR_KEYS = 2;
 
 /** A position in the index: a leaf number and a slot, possibly one past the end. Valid until a key is inserted or removed. */
-export type Place = number;
+export type IndexPosition = number;
 
 export class KeyIndex {
   /** A leaf is split when it has this many keys, from 2 to 128. Only the simulator lowers it. */
@@ -33,12 +33,12 @@ export class KeyIndex {
   readonly #liveCounts: number[] = [0];
   /** For each leaf, an upper bound on the revisions of its versions. */
   readonly #changedAt: Revision[] = [0];
-  readonly #hints = new PlaceHints();
+  readonly #hints = new PositionHints();
   /** Whether the last `seek` has found its key. */
   #isExact = false;
   /** Caches the last `seek`, because a transaction often compares a key and then sets it. */
   #soughtKey: ByteString | null = null;
-  #soughtPlace: Place = 0;
+  #soughtPlace: IndexPosition = 0;
 
   constructor(keys: KeyTable, versions: VersionTable) {
     this.#keys = keys;
@@ -50,13 +50,13 @@ export class KeyIndex {
   }
 
   /** Returns where the key is, or would be inserted. */
-  seek(key: ByteString): Place {
+  seek(key: ByteString): IndexPosition {
     if (key !== this.#soughtKey) this.#soughtPlace = this.#find(key);
     this.#soughtKey = key;
     return this.#soughtPlace;
   }
 
-  #find(key: ByteString): Place {
+  #find(key: ByteString): IndexPosition {
     const hash = hashOf(key);
     let place = this.#hints.get(hash);
     this.#isExact = place >= 0 && this.#isAt(place, key);
@@ -65,16 +65,16 @@ export class KeyIndex {
     return place;
   }
 
-  #isAt(place: Place, key: ByteString): boolean {
+  #isAt(place: IndexPosition, key: ByteString): boolean {
     const isUsed = (place & SLOT_MASK) < (this.#sizes[leafOf(place)] ?? 0);
     return isUsed && this.#keys.compare(this.#keyAt(place), key, 0) === 0;
   }
 
-  #keyAt(place: Place): KeyRef {
+  #keyAt(place: IndexPosition): KeyRef {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK)] as KeyRef;
   }
 
-  #search(key: ByteString): Place {
+  #search(key: ByteString): IndexPosition {
     const bounds = this.#bounds;
     let number = 0;
     // Comparisons skip the prefix that the key shares with both search bounds, because all keys between them share it
@@ -117,25 +117,25 @@ export class KeyIndex {
   }
 
   /** Returns the latest version of the key of the last `seek`, which has returned `place`. */
-  found(place: Place): VersionId {
+  versionAtSeek(place: IndexPosition): VersionId {
     return this.#isExact ? this.latestAt(place) : NO_VERSION;
   }
 
   /** Returns the latest version of the key at `place`, which must be occupied. */
-  latestAt(place: Place): VersionId {
+  latestAt(place: IndexPosition): VersionId {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
   }
 
   latest(key: ByteString): VersionId {
-    return this.found(this.seek(key));
+    return this.versionAtSeek(this.seek(key));
   }
 
   /** Makes `id` the latest version of the key at `place`. */
-  replace(place: Place, id: VersionId): void {
+  replace(place: IndexPosition, id: VersionId): void {
     const number = leafOf(place);
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK) + 1;
-    this.#count(
+    this.#addLiveCount(
       number,
       Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
     );
@@ -143,7 +143,7 @@ export class KeyIndex {
     this.#noteChange(number, id);
   }
 
-  insert(place: Place, id: VersionId): void {
+  insert(place: IndexPosition, id: VersionId): void {
     const number = leafOf(place);
     const leaf = this.#leaves[number] as Uint32Array;
     const at = 2 * (place & SLOT_MASK);
@@ -153,7 +153,7 @@ export class KeyIndex {
     leaf[at] = this.#versions.get(id, KEY);
     leaf[at + 1] = id;
     this.#sizes[number] = size + 1;
-    this.#count(number, Number(this.#versions.isLive(id)));
+    this.#addLiveCount(number, Number(this.#versions.isLive(id)));
     this.#noteChange(number, id);
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
@@ -170,12 +170,12 @@ export class KeyIndex {
       this.#liveCounts[number] = this.#liveBefore(placeOf(number, size));
       this.#changedAt[number] = 0;
       for (let slot = 0; slot < size; slot++) this.#noteChange(number, leaf[2 * slot + 1] as VersionId);
-      this.#hints.fit(LEAF_KEYS * this.#leaves.length);
+      this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
     }
   }
 
   /** Removes a key whose latest version is a deletion. */
-  remove(place: Place): void {
+  remove(place: IndexPosition): void {
     const number = leafOf(place);
     const at = 2 * (place & SLOT_MASK);
     const size = this.#sizes[number] as number;
@@ -197,7 +197,7 @@ export class KeyIndex {
     range: KeyRange,
     maxKeys: number,
     isBackwards: boolean,
-    visit: (latest: VersionId, place: Place) => boolean,
+    visit: (latest: VersionId, place: IndexPosition) => boolean,
     since: Revision = 0,
   ): KeyRange | null {
     const [start, end] = this.#placesOf(range);
@@ -234,7 +234,7 @@ export class KeyIndex {
     return { live, all };
   }
 
-  #placesOf({ start, end }: KeyRange): readonly [start: Place, end: Place] {
+  #placesOf({ start, end }: KeyRange): readonly [start: IndexPosition, end: IndexPosition] {
     const last = this.#leaves.length - 1;
     const first = this.seek(start);
     if (end === null) return [first, placeOf(last, this.#sizes[last] as number)];
@@ -246,7 +246,7 @@ export class KeyIndex {
   }
 
   /** Counts the live keys in one leaf, from slot `first` up to `place`. */
-  #liveBefore(place: Place, first = 0): number {
+  #liveBefore(place: IndexPosition, first = 0): number {
     const leaf = this.#leaves[leafOf(place)] as Uint32Array;
     let live = 0;
     for (let slot = first; slot < (place & SLOT_MASK); slot++) {
@@ -255,7 +255,7 @@ export class KeyIndex {
     return live;
   }
 
-  #count(number: number, change: number): void {
+  #addLiveCount(number: number, change: number): void {
     this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
   }
 
@@ -274,14 +274,14 @@ export class KeyIndex {
     this.#sizes.splice(number, 1, half, size - half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
     this.#changedAt.splice(number, 0, this.#changedAt[number] as Revision);
-    this.#hints.fit(LEAF_KEYS * this.#leaves.length);
+    this.#hints.growFor(LEAF_KEYS * this.#leaves.length);
   }
 }
 
-function placeOf(leaf: number, slot: number): Place {
+function placeOf(leaf: number, slot: number): IndexPosition {
   return (leaf << (LEAF_BITS + 1)) | slot;
 }
 
-function leafOf(place: Place): number {
+function leafOf(place: IndexPosition): number {
   return place >>> (LEAF_BITS + 1);
 }

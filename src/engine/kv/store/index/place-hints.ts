@@ -9,12 +9,12 @@ const MAX_SLOTS = 65_536;
  * Caches the index position of recently found keys, which saves a binary search. A hint may be stale or belong to
  * another key, so the caller must verify it.
  */
-export class PlaceHints {
+export class PositionHints {
   /** Pairs of a key hash and an index position. */
   #slots = new Int32Array(2 * MIN_SLOTS);
 
   /** Grows the table if it is too small for `keys` keys. Growing drops all hints. */
-  fit(keys: number): void {
+  growFor(keys: number): void {
     const slots = this.#slots.length / 2;
     if (slots < Math.min(2 * keys, MAX_SLOTS)) this.#slots = new Int32Array(4 * slots);
   }

@@ -5,7 +5,7 @@
 import { firstWhere } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";
 import type { KeyRef } from "../key-table.ts";
-import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
+import { PREVIOUS, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
 export class SkipPointers {
@@ -37,7 +37,7 @@ export class SkipPointers {
     let passed: VersionId[] | null = null;
     for (let steps = 0; id !== NO_VERSION && versions.wide(id, MOD) > revision; steps++) {
       if (steps > 0 && steps % THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
-      id = versions.get(id, FORMER);
+      id = versions.get(id, PREVIOUS);
     }
     if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minSkipPointers))
       this.#insert(key, known ?? [], at, passed);

@@ -3,7 +3,7 @@
  * than an index search per record. The sort blocks the event loop, so it is used only before a member starts serving.
  */
 import type { KeyRef, KeyTable } from "../key-table.ts";
-import { sink, type VersionId } from "../version-table.ts";
+import { prefetchSink, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
@@ -46,7 +46,7 @@ export class UnsortedKeys {
   prefetch(hashes: readonly number[]): void {
     let fetched = 0;
     for (const hash of hashes) fetched ^= this.#slots[this.#slotOf(hash)] as number;
-    sink[0] = fetched;
+    prefetchSink[0] = fetched;
   }
 
   /** Returns the number of the key in `bytes[start..end)`, which has this hash. A new one is added to the table of keys. */
@@ -104,7 +104,7 @@ export class UnsortedKeys {
       const { end } = run;
       const isCached = end - run.first <= THRESHOLDS.cachedKeys;
       if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
-      const depth = this.#sharedBytes(halves, run.first, end, run.depth);
+      const depth = this.#commonPrefixLength(halves, run.first, end, run.depth);
       this.#readWords(halves, run.first, end, depth);
       pairs.subarray(run.first, end).sort();
       for (let first = run.first, at = first + 1; at <= end; at++) {
@@ -122,11 +122,11 @@ export class UnsortedKeys {
     for (let at = first; at < end; at++)
       halves[2 * at + 1] = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
     for (let at = first; at < end; at++) fetched ^= this.#keys.touch(halves[2 * at + 1] as KeyRef);
-    sink[0] = fetched;
+    prefetchSink[0] = fetched;
   }
 
   /** Returns the length of the common prefix of a run's keys, which is at least `known`. */
-  #sharedBytes(halves: Uint32Array, first: number, end: number, known: number): number {
+  #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
     const one = this.refs[halves[2 * first] as KeyNumber] as KeyRef;
     const [bytes, start] = [keys.bufferOf(one), keys.startOf(one)];

@@ -8,10 +8,10 @@
  */
 import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
-import type { Place } from "../index/key-index.ts";
-import type { WrittenStore } from "./written-store.ts";
+import type { IndexPosition } from "../index/key-index.ts";
+import type { WritableStore } from "./written-store.ts";
 import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "../value-segment.ts";
-import { KEY, LENGTH, MOD, SEGMENT, sink, type VersionId } from "../version-table.ts";
+import { KEY, LENGTH, MOD, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Pace, Steps } from "../../steps.ts";
@@ -20,28 +20,28 @@ import type { Pace, Steps } from "../../steps.ts";
 type OnDeleted = (former: VersionId) => void;
 
 /** The deletions [`next`, `end`) whose records are yet to be written to the segment `handle`. */
-interface Unrecorded {
+interface DeferredRecords {
   next: ChangeNumber;
   end: ChangeNumber;
   handle: number;
 }
 
-export class Deletions {
-  readonly #store: WrittenStore;
-  #unrecorded: Unrecorded | null = null;
+export class KeyDeleter {
+  readonly #store: WritableStore;
+  #unrecorded: DeferredRecords | null = null;
   /** Whether the running deletion adds to `#unrecorded`. */
   #isPostponing = false;
 
-  constructor(store: WrittenStore) {
+  constructor(store: WritableStore) {
     this.#store = store;
   }
 
-  get lackRecords(): boolean {
+  get hasDeferredRecords(): boolean {
     return this.#unrecorded !== null;
   }
 
   /** Deletes the live keys at these index positions. Returns how many there were. */
-  remove(places: readonly Place[], revision: Revision, deleted: OnDeleted): number {
+  remove(places: readonly IndexPosition[], revision: Revision, deleted: OnDeleted): number {
     const { history } = this.#store;
     const first = history.end;
     const postponed = this.#isPostponing ? this.#unrecorded : null;
@@ -62,7 +62,7 @@ export class Deletions {
     const { history, segments } = this.#store;
     const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
     if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
-    while (this.recordSome()) if (pace.spend(pace.stepKeys)) yield;
+    while (this.writeDeferredBatch()) if (pace.spend(pace.stepKeys)) yield;
     this.#unrecorded = { next: history.end, end: history.end, handle: segments.reserve() };
     this.#isPostponing = true;
   }
@@ -72,7 +72,7 @@ export class Deletions {
   }
 
   /** Writes a step of postponed records. Returns false if there are none, or their deletion is still running. */
-  recordSome(): boolean {
+  writeDeferredBatch(): boolean {
     const unrecorded = this.#unrecorded;
     if (unrecorded === null || this.#isPostponing) return false;
     const end = Math.min(unrecorded.end, unrecorded.next + this.#store.stepKeys);
@@ -85,15 +85,16 @@ export class Deletions {
   }
 
   /** Adds deletions to the index and the history. They point to the segment `handle` until their records are written. */
-  #link(places: readonly Place[], revision: Revision, handle: number, deleted: OnDeleted): void {
+  #link(places: readonly IndexPosition[], revision: Revision, handle: number, deleted: OnDeleted): void {
     const store = this.#store;
     const { index, versions, history } = store;
     let fetched = 0;
     // Prefetch the scattered rows. A tight loop lets the CPU overlap the cache misses.
-    for (let at = 0; at < places.length; at++) fetched ^= versions.touch(index.latestAt(places[at] as Place));
-    sink[0] = fetched;
+    for (let at = 0; at < places.length; at++)
+      fetched ^= versions.touch(index.latestAt(places[at] as IndexPosition));
+    prefetchSink[0] = fetched;
     for (let at = 0; at < places.length; at++) {
-      const place = places[at] as Place;
+      const place = places[at] as IndexPosition;
       const former = index.latestAt(place);
       if (!versions.isLive(former)) continue;
       const id = versions.allocateDeletion(former, revision, history.end);
@@ -127,7 +128,7 @@ export class Deletions {
     let fetched = 0;
     for (let change = first; change < end; change++)
       fetched ^= keys.touch(versions.get(history.idOf(change), KEY));
-    sink[0] = fetched;
+    prefetchSink[0] = fetched;
     for (let change = first; change < end; change++) {
       const id = history.idOf(change);
       const key = versions.get(id, KEY);
@@ -136,7 +137,7 @@ export class Deletions {
       const { tail } = segment.keys;
       writeDeletionHead(tail, at, revision, keyLength);
       keys.copy(key, tail, at + RECORD_HEAD_BYTES);
-      segments.locate(id, segment, handle, segment.values.size);
+      segments.setLocation(id, segment, handle, segment.values.size);
       // The history grows by two records: the deletion and the deleted version.
       history.byteLength += 2 * (RECORD_HEAD_BYTES + keyLength);
     }

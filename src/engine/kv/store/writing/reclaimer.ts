@@ -1,16 +1,16 @@
 /** Frees the memory and the disk space of compacted versions, in steps. */
 import type { Revision } from "../../key-version.ts";
-import type { Deletions } from "./deletions.ts";
-import { FORMER, KEY, MOD, NO_VERSION, type VersionId } from "../version-table.ts";
-import type { WrittenStore } from "./written-store.ts";
+import type { KeyDeleter } from "./deletions.ts";
+import { PREVIOUS, KEY, MOD, NO_VERSION, type VersionId } from "../version-table.ts";
+import type { WritableStore } from "./written-store.ts";
 
 export class Reclaimer {
-  readonly #store: WrittenStore;
-  readonly #deletions: Deletions;
+  readonly #store: WritableStore;
+  readonly #deletions: KeyDeleter;
   /** For all changes before this number, the replaced version has been freed. */
   #released = 0;
 
-  constructor(store: WrittenStore, deletions: Deletions) {
+  constructor(store: WritableStore, deletions: KeyDeleter) {
     this.#store = store;
     this.#deletions = deletions;
   }
@@ -24,8 +24,8 @@ export class Reclaimer {
    * Runs one step of maintenance: writes deferred deletion records, frees compacted versions, or collects segments, in
    * that priority. Returns what it did, or null. Throws DamagedValue only in a store without repair from other members.
    */
-  tidy(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
-    if (this.#deletions.recordSome()) return "recorded";
+  reclaimStep(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
+    if (this.#deletions.writeDeferredBatch()) return "recorded";
     if (this.#store.segments.damaged.missing.size > 0) this.#store.stamps.freeLost();
     if (this.#free()) return "freed";
     return mayCollect && this.#store.segments.collect(this.#store.historyStart) ? "collected" : null;
@@ -54,7 +54,7 @@ export class Reclaimer {
     this.#released = Math.max(this.#released, history.start);
     for (; left > 0 && this.#released < history.end && history.revisionOf(this.#released) <= end; left--) {
       const id = history.idOf(this.#released++);
-      const former = versions.get(id, FORMER);
+      const former = versions.get(id, PREVIOUS);
       // Keep a replaced version of the same revision, because it is still part of the history.
       if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.freeFormer(id);
     }
@@ -62,9 +62,9 @@ export class Reclaimer {
   }
 
   freeFormer(id: VersionId): void {
-    const former = this.#store.versions.get(id, FORMER);
+    const former = this.#store.versions.get(id, PREVIOUS);
     if (former === NO_VERSION) return;
-    this.#store.versions.set(id, FORMER, NO_VERSION);
+    this.#store.versions.set(id, PREVIOUS, NO_VERSION);
     this.#freeVersion(former);
   }
 
@@ -72,7 +72,7 @@ export class Reclaimer {
   #freeDeletion(id: VersionId): void {
     const key = this.#store.versions.get(id, KEY);
     const place = this.#store.index.seek(this.#store.keys.text(key));
-    if (this.#store.index.found(place) !== id) return;
+    if (this.#store.index.versionAtSeek(place) !== id) return;
     this.#store.index.remove(place);
     this.#freeVersion(id);
     this.#store.keys.free(key);
@@ -80,8 +80,8 @@ export class Reclaimer {
 
   #freeVersion(id: VersionId): void {
     this.#store.history.byteLength -= this.#store.segments.bytesOf(id);
-    this.#store.stamps.count(this.#store.versions.wide(id, MOD), -1);
-    this.#store.segments.kill(id);
+    this.#store.stamps.addReferences(this.#store.versions.wide(id, MOD), -1);
+    this.#store.segments.markDead(id);
     this.#store.versions.free(id);
   }
 }

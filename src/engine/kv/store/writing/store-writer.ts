@@ -3,29 +3,38 @@ import type { ByteRange, ByteString } from "../../../../base/byte-string.ts";
 import { onlyKeyOf, type KeyRange } from "../../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../key-version.ts";
 import type { Pace, Steps } from "../../steps.ts";
-import type { Deletions } from "./deletions.ts";
-import type { Place } from "../index/key-index.ts";
+import type { KeyDeleter } from "./deletions.ts";
+import type { IndexPosition } from "../index/key-index.ts";
 import type { KeyRef } from "../key-table.ts";
 import type { LostValue } from "../segment-set.ts";
-import { CREATE, FORMER, KEY, MOD, NO_VERSION, ORDINAL, VERSION, type VersionId } from "../version-table.ts";
-import type { WrittenStore } from "./written-store.ts";
+import {
+  CREATE,
+  PREVIOUS,
+  KEY,
+  MOD,
+  NO_VERSION,
+  ORDINAL,
+  KEY_VERSION,
+  type VersionId,
+} from "../version-table.ts";
+import type { WritableStore } from "./written-store.ts";
 import type { Reclaimer } from "./reclaimer.ts";
 
 /** The numbers of a version. `version` is 0 for a deletion. */
 export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
 
 export class StoreWriter {
-  readonly #store: WrittenStore;
-  readonly #deletions: Deletions;
+  readonly #store: WritableStore;
+  readonly #deletions: KeyDeleter;
   readonly #reclaimer: Reclaimer;
   #revision: Revision = 1;
   #size = 0;
   /** The number of keys after the changes of the running transaction. */
-  #reachedSize = 0;
+  #pendingSize = 0;
   /** How many changes the running transaction has made. */
   #changes = 0;
 
-  constructor(store: WrittenStore, deletions: Deletions, reclaimer: Reclaimer) {
+  constructor(store: WritableStore, deletions: KeyDeleter, reclaimer: Reclaimer) {
     this.#store = store;
     this.#deletions = deletions;
     this.#reclaimer = reclaimer;
@@ -42,7 +51,7 @@ export class StoreWriter {
   }
 
   /** The revision that a running transaction has reached: the next one as soon as it has changed something. */
-  get reachedRevision(): Revision {
+  get pendingRevision(): Revision {
     return this.#revision + Number(this.#changes > 0);
   }
 
@@ -50,11 +59,11 @@ export class StoreWriter {
   put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
     const { versions } = this.#store;
     const place = this.#store.index.seek(key);
-    const former = this.#store.index.found(place);
+    const former = this.#store.index.versionAtSeek(place);
     const modRevision = this.#revision + 1;
     const isNew = !versions.isLive(former);
     const createRevision = isNew ? modRevision : versions.wide(former, CREATE);
-    const version = isNew ? 1 : versions.wide(former, VERSION) + 1;
+    const version = isNew ? 1 : versions.wide(former, KEY_VERSION) + 1;
     const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
     this.#store.segments.append(id, value, false);
     this.#link(place, id, key, true);
@@ -65,7 +74,7 @@ export class StoreWriter {
 
   /** Sets a key at revision 1 without history, so frozen views see it too. After revision 1, this is an ordinary put. */
   putBase(key: ByteString, value: ByteString): void {
-    if (this.reachedRevision > 1) return this.put(key, value, NO_LEASE);
+    if (this.pendingRevision > 1) return this.put(key, value, NO_LEASE);
     const id = this.restore(
       key,
       { createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE },
@@ -80,7 +89,7 @@ export class StoreWriter {
     this.#store.counts.deletes += 1;
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#changes;
-      const places: Place[] = [];
+      const places: IndexPosition[] = [];
       rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
       this.#remove(places, deleted);
       if (isFirst && rest !== null) yield* this.#deletions.beginRange(rest, pace);
@@ -99,17 +108,17 @@ export class StoreWriter {
     return true;
   }
 
-  #remove(places: readonly Place[], deleted: (former: VersionId) => void): void {
+  #remove(places: readonly IndexPosition[], deleted: (former: VersionId) => void): void {
     const count = this.#deletions.remove(places, this.#revision + 1, deleted);
     this.#changes += count;
-    this.#reachedSize -= count;
+    this.#pendingSize -= count;
   }
 
   /** Commits a transaction. The revision advances only if something changed, and gets a stamp only if there is an author. */
   commit(author: ByteString | null = null): void {
     if (this.#changes > 0) this.#store.stamps.add(this.#revision + 1, this.#changes, author);
-    this.#revision = this.reachedRevision;
-    this.#size = this.#reachedSize;
+    this.#revision = this.pendingRevision;
+    this.#size = this.#pendingSize;
     this.#changes = 0;
   }
 
@@ -124,11 +133,11 @@ export class StoreWriter {
     isChange: boolean,
   ): VersionId {
     const place = this.#store.index.seek(key);
-    const id = this.#newVersion(this.#store.index.found(place), key, numbers);
+    const id = this.#newVersion(this.#store.index.versionAtSeek(place), key, numbers);
     if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
     this.#link(place, id, key, isChange);
-    this.#store.stamps.count(numbers.modRevision, 1);
+    this.#store.stamps.addReferences(numbers.modRevision, 1);
     return id;
   }
 
@@ -143,14 +152,14 @@ export class StoreWriter {
     const id = this.#newVersion(former, key, numbers);
     locate(id);
     this.#account(id, null, isChange);
-    this.#store.stamps.count(numbers.modRevision, 1);
+    this.#store.stamps.addReferences(numbers.modRevision, 1);
     return id;
   }
 
   /** Makes the restored versions visible. */
   commitRestored(revision: Revision): void {
     this.#revision = revision;
-    this.#size = this.#reachedSize;
+    this.#size = this.#pendingSize;
   }
 
   #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
@@ -158,30 +167,30 @@ export class StoreWriter {
     const id = versions.allocate();
     versions.setWide(id, MOD, numbers.modRevision);
     versions.setWide(id, CREATE, numbers.createRevision);
-    versions.setWide(id, VERSION, numbers.version);
+    versions.setWide(id, KEY_VERSION, numbers.version);
     versions.setLease(id, numbers.lease);
     if (typeof key === "number") versions.set(id, KEY, key);
     else versions.set(id, KEY, former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY));
-    versions.set(id, FORMER, former);
+    versions.set(id, PREVIOUS, former);
     versions.set(id, ORDINAL, this.#store.history.end);
     return id;
   }
 
   /** Makes a version the latest one of its key. */
-  #link(place: Place, id: VersionId, key: ByteString, isChange: boolean): void {
-    if (this.#store.versions.get(id, FORMER) === NO_VERSION) this.#store.index.insert(place, id);
+  #link(place: IndexPosition, id: VersionId, key: ByteString, isChange: boolean): void {
+    if (this.#store.versions.get(id, PREVIOUS) === NO_VERSION) this.#store.index.insert(place, id);
     else this.#store.index.replace(place, id);
     this.#account(id, key, isChange);
   }
 
   #account(id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this.#store;
-    const former = versions.get(id, FORMER);
+    const former = versions.get(id, PREVIOUS);
     const isLive = versions.isLive(id);
     const wasLive = versions.isLive(former);
     if (isChange) history.add(id);
     history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
-    this.#reachedSize += Number(isLive) - Number(wasLive);
+    this.#pendingSize += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
     if (from !== to) this.#store.leases.move(key ?? this.#store.keyOf(id), from, to);

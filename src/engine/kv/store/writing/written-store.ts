@@ -5,7 +5,7 @@ import type { QueriedStore } from "../store-queries.ts";
 import type { StoreReader } from "../store-reader.ts";
 
 /** The parts of a store that the writer and the reclaimer use. */
-export interface WrittenStore
+export interface WritableStore
   extends
     QueriedStore,
     Pick<

@@ -7,17 +7,17 @@ import { rightsFor, verdictAt } from "../../../model/rights.ts";
 import { plainPut } from "../../../model/store-model.ts";
 import { range } from "../../cluster.ts";
 import type { DirectClient } from "../direct-client.ts";
-import { Fields, nativeRequest } from "../etcd-messages.ts";
+import { ProtoFields, nativeRequest } from "../etcd-messages.ts";
 import { operationRequest } from "../operation-messages.ts";
 import { plainRange, RANGE_KEYS } from "../random-operations.ts";
 import { usageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
-import type { Operation } from "../../../../engine/kv/txn/transaction.ts";
+import type { KvOperation } from "../../../../engine/kv/txn/transaction.ts";
 
 const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
 /** The burst allowance of a rate limit, in seconds of its rate. */
-const SAVED_SECONDS = 0.2;
+const BURST_ALLOWANCE_SECONDS = 0.2;
 /** Slack for refunds: an earlier call can return its tokens to a rate limiter until it times out. */
 const REFUNDED_SECONDS = 1;
 
@@ -53,7 +53,7 @@ export async function changeLimit(client: DirectClient, user: string): Promise<v
     );
   check(
     "Limits",
-    isDone || !(answer instanceof Fields),
+    isDone || !(answer instanceof ProtoFields),
     () => `the change of ${textOf([limit])} has no effect`,
   );
 }
@@ -65,7 +65,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
   const { node } = server;
   const index = node?.appliedIndex ?? 0;
   const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
-  if (!(answer instanceof Fields) || server.node !== node) return;
+  if (!(answer instanceof ProtoFields) || server.node !== node) return;
   const { limits } = LIST_LIMITS.responseDeserialize(answer.encoded);
   const [points, found] = [model.pointsFrom(index), textOf(limits.map(({ limit }) => limit))];
   check(
@@ -103,7 +103,7 @@ export async function burst(tenant: Tenant): Promise<void> {
     const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
     const operation = isWrite ? plainPut({ key, value }) : plainRange(singleKey(key));
     const never = { range: singleKey(key), field: "version", relation: "less", operand: 0 } as const;
-    return random.pick<Operation>([
+    return random.pick<KvOperation>([
       operation,
       { kind: "transaction", compare: [], success: [operation], failure: [] },
       { kind: "transaction", compare: [never], success: [], failure: [operation] },
@@ -112,7 +112,7 @@ export async function burst(tenant: Tenant): Promise<void> {
   const answers = await Promise.all(
     operations.map((each) => tenant.call(operationRequest(each), each, server)),
   );
-  const passed = operations.filter((_, n) => answers[n] instanceof Fields);
+  const passed = operations.filter((_, n) => answers[n] instanceof ProtoFields);
   const points = model.pointsFrom(index);
   // Skip if a call may have been uncharged: members do not charge calls that they expect to deny, and a clock jump can
   // make an expired token valid again.
@@ -130,14 +130,14 @@ export async function burst(tenant: Tenant): Promise<void> {
     if (limit.scope === "user" ? limit.name !== user : !prefix.startsWith(limit.name)) continue;
     const { writesPerSecond, readsPerSecond = Infinity, writeBytesPerSecond = Infinity } = limit;
     const rate = isWrite ? (writesPerSecond ?? writeBytesPerSecond / BURST_VALUE_BYTES) : readsPerSecond;
-    check("Limits", passed.length <= 1 + rate * (seconds + SAVED_SECONDS), () => {
+    check("Limits", passed.length <= 1 + rate * (seconds + BURST_ALLOWANCE_SECONDS), () => {
       return `${passed.length} calls pass ${textOf([limit])} in ${seconds} s`;
     });
   }
 }
 
 /** Checks a limit on read bytes: of two range reads, the second must wait until the rate covers the first (rule Q3). */
-export async function listTwice(root: DirectClient): Promise<void> {
+export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   const { timeline, checks, settings } = root.cluster;
   const { model } = checks.stateMachine;
   const server = root.pickServer();
@@ -149,13 +149,14 @@ export async function listTwice(root: DirectClient): Promise<void> {
   const list = operationRequest(plainRange(keysWithPrefix("r/")));
   const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
   if (
-    !(first instanceof Fields && second instanceof Fields) ||
+    !(first instanceof ProtoFields && second instanceof ProtoFields) ||
     server.node !== node ||
     !model.present.limits.includes(limit)
   )
     return;
   const seconds =
-    ((timeline.nowUs - beganUs) / 1e6 + REFUNDED_SECONDS) * (1 + settings.clockDrift) + SAVED_SECONDS;
+    ((timeline.nowUs - beganUs) / 1e6 + REFUNDED_SECONDS) * (1 + settings.clockDrift) +
+    BURST_ALLOWANCE_SECONDS;
   check(
     "Limits",
     first.encoded.length <= seconds * (limit.readBytesPerSecond ?? 0),

@@ -6,15 +6,15 @@ import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
 import { leavesOf } from "../../../model/evaluation.ts";
 import { contains } from "../../../model/key-history.ts";
-import type { ModelEntry, ModelPoint, StoreModel } from "../../../model/store-model.ts";
+import type { ModelEntry, ModelSnapshot, StoreModel } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
-import type { EtcdRequest } from "../etcd-messages.ts";
+import type { SimEtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
 import { possibleEffect } from "../../../../api/limits/write-effect.ts";
 import type { TenantCall } from "./tenant-call.ts";
 
-const BY_QUOTA = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
-const BY_RATE = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
+const QUOTA_ERROR = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
+const RATE_ERROR = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
 const UNITS = {
   writes: "writesPerSecond",
   reads: "readsPerSecond",
@@ -33,7 +33,7 @@ export class LimitCheck {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
   /** The leader's term and last index when it was first seen to know each limit. Earlier entries were admitted unchecked. */
-  readonly #known = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
+  readonly #enforcedSince = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
   constructor(cluster: SimCluster) {
     this.#cluster = cluster;
@@ -41,7 +41,7 @@ export class LimitCheck {
   }
 
   /** Called before a call. Returns the check of its answer and of the entries that it has made. */
-  begin(asked: EtcdRequest, call: TenantCall): (answer: unknown, own: readonly ModelEntry[]) => void {
+  begin(asked: SimEtcdRequest, call: TenantCall): (answer: unknown, own: readonly ModelEntry[]) => void {
     const model = this.#model;
     const leaders = this.#cluster.servers.flatMap(({ node }) =>
       node?.status().role === "leader" ? [node] : [],
@@ -49,8 +49,9 @@ export class LimitCheck {
     const index = Math.min(model.present.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
     const { currentTerm: term = 0, lastLogIndex = Infinity } = leaders[0]?.status() ?? {};
     const enforced = model.pointsFrom(index)[0].limits.filter((limit) => {
-      if (this.#known.get(limit)?.term !== term) this.#known.set(limit, { term, index: lastLogIndex });
-      return !limit.isDryRun && index >= (this.#known.get(limit)?.index ?? Infinity);
+      if (this.#enforcedSince.get(limit)?.term !== term)
+        this.#enforcedSince.set(limit, { term, index: lastLogIndex });
+      return !limit.isDryRun && index >= (this.#enforcedSince.get(limit)?.index ?? Infinity);
     });
     return (answer, own) => {
       const points = model.pointsFrom(index);
@@ -61,7 +62,9 @@ export class LimitCheck {
       const { message } = answer;
       const isJustified = message.includes("quota")
         ? points.some((point) => this.#exceedsQuota(message, asked, point))
-        : model.pointsFrom(call.appliedIndex).some((point) => hasRate(message, asked, call, point));
+        : model
+            .pointsFrom(call.appliedIndex)
+            .some((point) => isRateRefusalJustified(message, asked, call, point));
       check(
         "Limits",
         isJustified && own.length === 0,
@@ -71,10 +74,10 @@ export class LimitCheck {
   }
 
   /** Checks that an admitted write stays within the quota, or adds nothing to a prefix that already exceeded it. */
-  #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelPoint[]): void {
+  #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelSnapshot[]): void {
     if (this.#comparesUngatedPut(entry, points[0]?.index ?? 0)) return;
     for (const quota of QUOTAS) {
-      const used = ({ revision }: ModelPoint): number => usageAt(this.#model, limit.name, quota, revision);
+      const used = ({ revision }: ModelSnapshot): number => usageAt(this.#model, limit.name, quota, revision);
       const after = used(entry);
       const fits =
         after <= (limit[quota] ?? Infinity) ||
@@ -103,8 +106,12 @@ export class LimitCheck {
     );
   }
 
-  #exceedsQuota(message: string, { operation }: EtcdRequest, { limits, revision }: ModelPoint): boolean {
-    const [, prefix = "", most, unit, used, added] = BY_QUOTA.exec(message) ?? [];
+  #exceedsQuota(
+    message: string,
+    { operation }: SimEtcdRequest,
+    { limits, revision }: ModelSnapshot,
+  ): boolean {
+    const [, prefix = "", most, unit, used, added] = QUOTA_ERROR.exec(message) ?? [];
     const quota = unit === "keys" ? "keys" : "bytes";
     // A leader may count both branches of a transaction.
     let growth = 0;
@@ -123,13 +130,13 @@ export class LimitCheck {
   }
 }
 
-function hasRate(
+function isRateRefusalJustified(
   message: string,
-  asked: EtcdRequest,
+  asked: SimEtcdRequest,
   { session }: TenantCall,
-  { limits }: ModelPoint,
+  { limits }: ModelSnapshot,
 ): boolean {
-  const [, most, unit = "", scope, name = ""] = BY_RATE.exec(message) ?? [];
+  const [, most, unit = "", scope, name = ""] = RATE_ERROR.exec(message) ?? [];
   const rate = UNITS[unit as keyof typeof UNITS];
   const ranges = requiredRights(asked).flatMap((right) =>
     "range" in right && (right.kind === "write") === rate.startsWith("write") ? [right.range] : [],

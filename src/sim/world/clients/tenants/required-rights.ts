@@ -3,13 +3,13 @@ import { intersection, keysWithPrefix } from "../../../../engine/kv/key-range.ts
 import { CHANGES } from "../../../../net/wire/history-codec.ts";
 import { CHILDREN } from "../../../../net/wire/sizes-codec.ts";
 import { isSerializable } from "../../../model/evaluation.ts";
-import { rightsFor, toKey, type Right } from "../../../model/rights.ts";
-import { Fields, type EtcdRequest } from "../etcd-messages.ts";
+import { rightsFor, keyRight, type Right } from "../../../model/rights.ts";
+import { ProtoFields, type SimEtcdRequest } from "../etcd-messages.ts";
 
 const ROOT: readonly Right[] = [{ kind: "role", name: "root" }];
 
 /** The permissions that each method needs. Unlisted methods need the root role. */
-const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = {
+const RIGHTS: Readonly<Record<string, (request: ProtoFields) => readonly Right[]>> = {
   AuthStatus: () => [],
   LeaseGrant: () => [],
   MemberList: () => [],
@@ -23,13 +23,13 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
   LeaseTimeToLive: (request) =>
     request.integer(2) === 0 ? [] : [{ kind: "lease", access: "read", lease: request.bigInteger(1) }],
   LeaseLeases: () => [{ kind: "lease", access: "read", lease: null }],
-  Lock: (request) => toQueue(`${request.bytes(1)}/`, request.bigInteger(2)),
-  Campaign: (request) => toQueue(`${request.bytes(1)}/`, request.bigInteger(2)),
+  Lock: (request) => lockRights(`${request.bytes(1)}/`, request.bigInteger(2)),
+  Campaign: (request) => lockRights(`${request.bytes(1)}/`, request.bigInteger(2)),
   Proclaim: (request) =>
-    toQueue(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
-  Resign: (request) => toQueue(request.messages(1)[0]?.bytes(2) ?? ""),
-  Get: (request) => [toKey("read", request.bytes(1))],
-  Unlock: (request) => [toKey("write", request.bytes(1))],
+    lockRights(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
+  Resign: (request) => lockRights(request.messages(1)[0]?.bytes(2) ?? ""),
+  Get: (request) => [keyRight("read", request.bytes(1))],
+  Unlock: (request) => [keyRight("write", request.bytes(1))],
   Leader: (request) => [{ kind: "read", range: keysWithPrefix(`${request.bytes(1)}/`) }],
   Changes: ({ encoded }) => [{ kind: "readPart", range: CHANGES.requestDeserialize(encoded).range }],
   Children: ({ encoded }) => {
@@ -39,17 +39,18 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
 };
 
 /** The methods that a member authorizes against its local state, which may be stale. */
-const LOCAL = /\/(Alarm|Defragment|Get|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
+const LOCALLY_AUTHORIZED =
+  /\/(Alarm|Defragment|Get|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
 
-export function requiredRights({ method, body, operation }: EtcdRequest): readonly Right[] {
+export function requiredRights({ method, body, operation }: SimEtcdRequest): readonly Right[] {
   if (operation !== undefined) return rightsFor(operation);
-  return RIGHTS[method.split("/")[1] ?? ""]?.(new Fields(body)) ?? ROOT;
+  return RIGHTS[method.split("/")[1] ?? ""]?.(new ProtoFields(body)) ?? ROOT;
 }
 
-export function isCheckedLocally({ method, operation }: EtcdRequest): boolean {
-  return operation === undefined ? LOCAL.test(method) : isSerializable(operation);
+export function isCheckedLocally({ method, operation }: SimEtcdRequest): boolean {
+  return operation === undefined ? LOCALLY_AUTHORIZED.test(method) : isSerializable(operation);
 }
 
-function toQueue(key: string, lease: bigint = 0n): readonly Right[] {
-  return [toKey("read", key), toKey("write", key), { kind: "lease", access: "write", lease }];
+function lockRights(key: string, lease: bigint = 0n): readonly Right[] {
+  return [keyRight("read", key), keyRight("write", key), { kind: "lease", access: "write", lease }];
 }

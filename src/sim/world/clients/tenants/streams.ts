@@ -1,10 +1,10 @@
 import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
 import { check } from "../../../checks/violation.ts";
 import { verdictAt } from "../../../model/rights.ts";
-import type { ModelPoint } from "../../../model/store-model.ts";
+import type { ModelSnapshot } from "../../../model/store-model.ts";
 import { EtcdCall } from "../etcd-call.ts";
-import { headerOf, request, type Fields } from "../etcd-messages.ts";
-import { creation, watchMessageOf } from "../watch-messages.ts";
+import { headerOf, request, type ProtoFields } from "../etcd-messages.ts";
+import { watchCreateMessage, watchMessageOf } from "../watch-messages.ts";
 import { verdictIn, type Tenant } from "./tenant.ts";
 import { TenantCall } from "./tenant-call.ts";
 
@@ -25,11 +25,11 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const asked =
     watched === null
       ? request("v3electionpb.Election/Observe", [1, "queue"])
-      : { method: "Watch/Watch", body: creation(0, { ...OPTIONS, range }, 0) };
+      : { method: "Watch/Watch", body: watchCreateMessage(0, { ...OPTIONS, range }, 0) };
   const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
   let isOpen = false;
   // An open stream survives the expiry of its token, but not a change of its user's password.
-  const mayGoOn = (point: ModelPoint): boolean =>
+  const mayGoOn = (point: ModelSnapshot): boolean =>
     verdictAt(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
     "allowed";
   const judge = (error: string, revision: number): void => {
@@ -38,7 +38,7 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
     // A stream from before authentication was enabled has no user.
     if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
       return;
-    if (!isOpen) caller.judge(asked.method, found, points, rights);
+    if (!isOpen) caller.checkAuthorization(asked.method, found, points, rights);
     isOpen = true;
     check(
       "Rights",
@@ -50,7 +50,7 @@ export function openStream(tenant: Tenant, watched: KeyRange | null): void {
       },
     );
   };
-  const receive = (response: Fields): void => {
+  const receive = (response: ProtoFields): void => {
     if (watched === null) judge("", headerOf(response).revision);
     else judge(response.bytes(6), watchMessageOf(response).events.at(-1)?.pair.modRevision ?? 0);
   };

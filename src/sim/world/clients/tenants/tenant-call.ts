@@ -1,28 +1,40 @@
 /** One call of a client that logs in, with the check of its rights. */
 import { check } from "../../../checks/violation.ts";
-import { TOKEN_LIFETIME_MS, verdictAt, type Login, type Right, type Verdict } from "../../../model/rights.ts";
-import type { ModelPoint } from "../../../model/store-model.ts";
+import {
+  TOKEN_LIFETIME_MS,
+  verdictAt,
+  type ModelLogin,
+  type Right,
+  type AuthVerdict,
+} from "../../../model/rights.ts";
+import type { ModelSnapshot } from "../../../model/store-model.ts";
 import type { SimCluster } from "../../cluster.ts";
-import type { Caller } from "../etcd-call.ts";
+import type { TokenCaller } from "../etcd-call.ts";
 
-export interface Session extends Login {
+export interface TenantSession extends ModelLogin {
   readonly token: string;
   /** The token was issued between these times. */
   readonly sentUs: number;
   readonly answeredUs: number;
 }
 
-export class TenantCall implements Caller {
+export class TenantCall implements TokenCaller {
   /** A unique client address, so that a log entry's author identifies this call. */
   readonly address: string;
   readonly token: string | null;
-  readonly session: Session | null;
+  readonly session: TenantSession | null;
   /** What the called server had applied when the request arrived. */
   appliedIndex = 0;
   readonly #cluster: SimCluster;
   readonly #sentUs: number;
 
-  constructor({ cluster, session }: { readonly cluster: SimCluster; readonly session: Session | null }) {
+  constructor({
+    cluster,
+    session,
+  }: {
+    readonly cluster: SimCluster;
+    readonly session: TenantSession | null;
+  }) {
     this.address = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
     this.token = session?.token ?? null;
     this.session = session;
@@ -35,14 +47,19 @@ export class TenantCall implements Caller {
   }
 
   /** Checks that the model gives the verdict `found` at one of the points. */
-  judge(what: string, found: Verdict, points: readonly ModelPoint[], rights: readonly Right[]): void {
+  checkAuthorization(
+    what: string,
+    found: AuthVerdict,
+    points: readonly ModelSnapshot[],
+    rights: readonly Right[],
+  ): void {
     const { session } = this;
     const { timeline, settings, checks } = this.#cluster;
     const slackMs = settings.clockDrift > 0 ? Infinity : 2;
     const mayBeValid = !session || (this.#sentUs - session.answeredUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
     const mayBeExpired = session && (timeline.nowUs - session.sentUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
     const logins = [...(mayBeValid ? [session] : []), ...(mayBeExpired ? [{ ...session, epoch: -1 }] : [])];
-    const verdictsAt = (point: ModelPoint): readonly Verdict[] =>
+    const verdictsAt = (point: ModelSnapshot): readonly AuthVerdict[] =>
       logins.map((login) => verdictAt(point, checks.stateMachine.model.history, login, rights));
     check(
       "Rights",

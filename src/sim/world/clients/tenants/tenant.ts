@@ -1,25 +1,25 @@
 /** A client that logs in. Each answer must agree with the rights and limits of the model at some point during the call. */
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
-import type { Verdict } from "../../../model/rights.ts";
+import type { AuthVerdict } from "../../../model/rights.ts";
 import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
 import { DirectClient } from "../direct-client.ts";
 import { refusalOf } from "../etcd-call.ts";
-import { Fields, request, type EtcdRequest } from "../etcd-messages.ts";
+import { ProtoFields, request, type SimEtcdRequest } from "../etcd-messages.ts";
 import { LimitCheck } from "./limit-check.ts";
 import { isCheckedLocally, requiredRights } from "./required-rights.ts";
-import { type Session, TenantCall } from "./tenant-call.ts";
+import { type TenantSession, TenantCall } from "./tenant-call.ts";
 
 /** Returns "allowed" for an error that is not about rights. */
-export function verdictIn(error: string): Verdict {
+export function verdictIn(error: string): AuthVerdict {
   if (/permission denied|no role of|needs the user root/.test(error)) return "permission denied";
   if (/user name is empty|needs a user/.test(error)) return "user name is empty";
   return error.includes("invalid auth token") ? "invalid auth token" : "allowed";
 }
 
 export class Tenant extends DirectClient {
-  session: Session | null = null;
+  session: TenantSession | null = null;
   /** Whether a server has asked for a new login. */
   needsLogin = true;
   readonly model: StoreModel = this.cluster.checks.stateMachine.model;
@@ -41,7 +41,8 @@ export class Tenant extends DirectClient {
     check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
     // If authentication was switched meanwhile, the client cannot know which key has signed the token.
     const { epoch } = this.model.present.users;
-    if (!(answer instanceof Fields) || states.some((each) => !each.isEnabled || each.epoch !== epoch)) return;
+    if (!(answer instanceof ProtoFields) || states.some((each) => !each.isEnabled || each.epoch !== epoch))
+      return;
     this.session = { user, password, epoch, token: answer.bytes(2), sentUs, answeredUs: timeline.nowUs };
     this.needsLogin = false;
   }
@@ -51,10 +52,10 @@ export class Tenant extends DirectClient {
    * denied.
    */
   override async call(
-    asked: EtcdRequest,
+    asked: SimEtcdRequest,
     detail: object,
     server: SimServer = this.pickServer(),
-  ): Promise<Fields | GrpcError | null> {
+  ): Promise<ProtoFields | GrpcError | null> {
     const [call, { index }, { method }] = [new TenantCall(this), this.model.present, asked];
     const checkLimits = this.#limits.begin(asked, call);
     const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
@@ -77,7 +78,7 @@ export class Tenant extends DirectClient {
       );
       return answer;
     }
-    call.judge(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
+    call.checkAuthorization(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
     for (const { command } of own) {
       // A Lock or Campaign call that loses its rights while it waits still has log entries: its key's creation and
       // removal.
@@ -90,7 +91,7 @@ export class Tenant extends DirectClient {
       check("Rights", found === "allowed", () => `${method} is refused, and is in the log`);
       check("Stamps", isNamed, () => `${method} by ${call.session?.user} has the author ${command.author}`);
     }
-    const isWrite = /\/(Put|DeleteRange|LeaseGrant)$/.test(method) && answer instanceof Fields;
+    const isWrite = /\/(Put|DeleteRange|LeaseGrant)$/.test(method) && answer instanceof ProtoFields;
     check(
       "Stamps",
       !isWrite || own.length > 0,

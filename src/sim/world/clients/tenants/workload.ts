@@ -6,19 +6,19 @@ import { range, type SimCluster } from "../../cluster.ts";
 import { readUsers } from "../administrator.ts";
 import { askForLeader, contend } from "../contender.ts";
 import { DirectClient } from "../direct-client.ts";
-import { request, type EtcdRequest } from "../etcd-messages.ts";
-import { readPast } from "../history-calls.ts";
-import { operate, write } from "../judged-calls.ts";
-import { grantUnnamed, listLeases, renew, timeToLive } from "../leaseholder.ts";
+import { request, type SimEtcdRequest } from "../etcd-messages.ts";
+import { queryHistoryOrSizes } from "../history-calls.ts";
+import { checkedOperation, checkedWrite } from "../judged-calls.ts";
+import { grantWithAutoId, listLeases, renew, timeToLive } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { readSome, writeSome } from "../range-client.ts";
-import { burst, changeLimit, listLimits, listTwice } from "./limit-calls.ts";
+import { burst, changeLimit, listLimits, checkReadBytesLimit } from "./limit-calls.ts";
 import { openStream } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
 
 /** The factor by which root's pauses are longer than a tenant's. */
-const ROOT_PAUSES = 2;
+const ROOT_PAUSE_FACTOR = 2;
 const USERS = ["ann", "bob"] as const;
 /** Each user begins with the role of the same name. */
 const ROLES = [...USERS, "reader"] as const;
@@ -30,7 +30,7 @@ const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
 
 const UNKNOWN_MEMBER = 999;
 /** Calls that change nothing, and of which only the authorization is checked. */
-const PROBES: readonly [EtcdRequest, ...EtcdRequest[]] = [
+const PROBES: readonly [SimEtcdRequest, ...SimEtcdRequest[]] = [
   request("Cluster/MemberList"),
   request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
   request("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
@@ -46,24 +46,24 @@ export function startTenants(
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
   const root = new DirectClient("root", cluster, servers);
-  manage(root, ROOT_PAUSES * maxPauseUs).catch(fail);
+  runRoot(root, ROOT_PAUSE_FACTOR * maxPauseUs).catch(fail);
   const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
   for (const tenant of tenants) {
-    work(tenant, maxPauseUs).catch(fail);
+    runTenant(tenant, maxPauseUs).catch(fail);
     if (cluster.random.chance(0.3)) contend(tenant).catch(fail);
   }
   return [root, ...tenants];
 }
 
-async function manage(root: DirectClient, maxPauseUs: number): Promise<void> {
+async function runRoot(root: DirectClient, maxPauseUs: number): Promise<void> {
   const { cluster } = root;
   const { random, fail } = cluster;
   while (await root.sleep(random.int(1, maxPauseUs))) {
-    for (const change of missingSetup(cluster)) write(root, { kind: "auth", change }).catch(fail);
-    if (random.chance(0.6)) write(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
+    for (const change of missingSetup(cluster)) checkedWrite(root, { kind: "auth", change }).catch(fail);
+    if (random.chance(0.6)) checkedWrite(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
     (random.chance(0.4)
       ? changeLimit(root, random.pick(USERS))
-      : random.pick([listLimits, listLimits, listTwice])(root)
+      : random.pick([listLimits, listLimits, checkReadBytesLimit])(root)
     ).catch(fail);
   }
 }
@@ -103,20 +103,20 @@ function randomChange(cluster: SimCluster): AuthChange {
   ]);
 }
 
-async function work(tenant: Tenant, maxPauseUs: number): Promise<void> {
+async function runTenant(tenant: Tenant, maxPauseUs: number): Promise<void> {
   const { cluster, model } = tenant;
   const { random, settings } = cluster;
   const operations = new RandomOperations(cluster);
   const anyLease = (): bigint => random.shuffle([...model.leases.keys()])[0] ?? 999n;
   const rare = (): Promise<unknown> =>
     random.pick<() => Promise<unknown>>([
-      () => grantUnnamed(tenant, 3 * settings.leaseSpeed),
+      () => grantWithAutoId(tenant, 3 * settings.leaseSpeed),
       () => renew(tenant, anyLease()),
       () => timeToLive(tenant, anyLease()),
       () => listLeases(tenant),
-      () => write(tenant, { kind: "revokeLease", lease: anyLease() }),
-      () => write(tenant, { kind: "compact", revision: operations.revision() }),
-      () => write(tenant, { kind: "auth", change: randomChange(cluster) }),
+      () => checkedWrite(tenant, { kind: "revokeLease", lease: anyLease() }),
+      () => checkedWrite(tenant, { kind: "compact", revision: operations.revision() }),
+      () => checkedWrite(tenant, { kind: "auth", change: randomChange(cluster) }),
       () => readUsers(tenant, random.pick(USERS)),
       () => changeLimit(tenant, random.pick(USERS)),
       () => listLimits(tenant),
@@ -129,8 +129,8 @@ async function work(tenant: Tenant, maxPauseUs: number): Promise<void> {
     rare,
     () => readSome(tenant, operations),
     () => writeSome(tenant, operations),
-    () => operate(tenant, operations.put()),
-    () => readPast(tenant, () => tenant.session?.user ?? ""),
+    () => checkedOperation(tenant, operations.put()),
+    () => queryHistoryOrSizes(tenant, () => tenant.session?.user ?? ""),
     () => tenant.call(random.pick(PROBES), {}),
     async () =>
       random.chance(0.5)
