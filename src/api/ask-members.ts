@@ -7,7 +7,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { Recipient } from "../net/wire/wire.ts";
 import type { ServiceName } from "../net/wire/definition.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
-import { callMemberAsClient } from "./pass-on.ts";
+import { callMemberAsClient } from "./call-as-client.ts";
 
 /** A member that takes longer is named as missing. */
 const MEMBER_TIMEOUT_MS = 1500;

@@ -21,7 +21,7 @@ import type { Authority, AuthGuard } from "./guard.ts";
 import { identityOf, tokenOf, type CallOrigin, type CallerIdentity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
-import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/needs.ts";
+import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/required-permissions.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
 import { etcdError, STALE_USERS } from "../net/wire/etcd-errors.ts";
 import { servesOnlyRoot } from "./stale-users.ts";

@@ -1,5 +1,5 @@
 import { RaftKvError } from "../base/errors.ts";
-import { findErrorStatus, isUnimplemented } from "../client-core/meaning.ts";
+import { findErrorStatus, isUnimplemented } from "../client-core/classify.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { STATUS } from "../net/grpc/status.ts";
 import { rpcByName, RPCS } from "../client-core/rpcs.ts";

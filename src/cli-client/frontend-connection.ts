@@ -6,7 +6,7 @@ import {
   isUnimplemented,
   mayHaveApplied,
   outageOf,
-} from "../client-core/meaning.ts";
+} from "../client-core/classify.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";

@@ -1,6 +1,6 @@
 /** The retry loop of a call: send it, log in or change the member if that may help, and send it again. */
 import type { Authenticate, Login } from "./login.ts";
-import { isDenial, hasErrorName, type ErrorClass } from "./meaning.ts";
+import { isDenial, hasErrorName, type ErrorClass } from "./classify.ts";
 
 const MAX_LOGINS = 3;
 

@@ -15,7 +15,7 @@ import type { Rpc } from "../net/wire/rpc.ts";
 import { RPCS } from "./rpcs.ts";
 import { makeCall } from "./call.ts";
 import type { Authenticate, Login } from "./login.ts";
-import { classifyError } from "./meaning.ts";
+import { classifyError } from "./classify.ts";
 
 /**
  * Calls `send`, and repeats it after a login if the server asks for one. Rejects with the RaftKvError of `send` or

@@ -10,7 +10,7 @@ import { startUnaryCall, type UnaryOutcome } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
 import { failureOf } from "./failure.ts";
-import { errorStatusOf, isCertificateRefusal } from "./meaning.ts";
+import { errorStatusOf, isCertificateRefusal } from "./classify.ts";
 import { RPCS } from "./rpcs.ts";
 import { CHECK_MS, SilenceDetector } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";

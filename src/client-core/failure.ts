@@ -1,6 +1,6 @@
 /** Converts a failed grpc-js attempt to the KvError that SDK users get. */
 import type { ServiceError } from "@grpc/grpc-js";
-import { classify, errorStatusOf, type ErrorClass } from "./meaning.ts";
+import { classify, errorStatusOf, type ErrorClass } from "./classify.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 

@@ -1,7 +1,7 @@
 /** Holds a user's auth token. Concurrent calls that need a new token share one login. */
 import type { Clock } from "../base/clock.ts";
 import type { Credentials } from "../net/credentials.ts";
-import { hasErrorName, classifyError } from "./meaning.ts";
+import { hasErrorName, classifyError } from "./classify.ts";
 
 /** The minimum time between logins after denials. Each login costs a password hash, and in etcd also a log entry. */
 const PAUSE_MS = 1000;

@@ -5,7 +5,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
-import { targetClusterStatuses } from "../net/meant-cluster.ts";
+import { targetClusterStatuses } from "../net/target-cluster.ts";
 import type { AddressOverrides, Cluster } from "../leader-proxy/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */

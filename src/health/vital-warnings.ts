@@ -1,5 +1,5 @@
 /** Early warnings about a member's disk, memory, connections and certificates, raised before calls fail. */
-import { LOW_DISK_BYTES } from "../engine/node/upkeep/disk-policy.ts";
+import { LOW_DISK_BYTES } from "../engine/node/maintenance/disk-policy.ts";
 import type { ServerStatus, Vitals } from "../net/wire/wire.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../net/certificate-warning.ts";
 

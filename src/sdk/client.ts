@@ -1,9 +1,9 @@
 import { bytesArgument, keyOf, requireOptions } from "./arguments.ts";
 import { budgetOf, onAbort } from "../client-core/budget.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
-import { abortableGenerator } from "./endable.ts";
+import { abortableGenerator } from "./abortable-generator.ts";
 import { KvError } from "../client-core/errors.ts";
-import { CLOSE_MS, ClientResources } from "./holdings.ts";
+import { CLOSE_MS, ClientResources } from "./client-resources.ts";
 import {
   acquire,
   acquireIfFree,
@@ -16,7 +16,7 @@ import {
 } from "./locks.ts";
 import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
-import { UpdateQueues } from "./turns.ts";
+import { UpdateQueues } from "./update-queues.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
 import { BYTES, TEXT, jsonCodec } from "./values.ts";
 import { warn } from "./warning.ts";

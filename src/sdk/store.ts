@@ -1,14 +1,14 @@
 import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
 import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
-import type { ClientResources } from "./holdings.ts";
+import type { ClientResources } from "./client-resources.ts";
 import { requestLease } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeyNames } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
 import { RPCS, responseRevision } from "../client-core/rpcs.ts";
 import { sendGuardedTxn, transactionRequest } from "./transaction.ts";
-import type { UpdateQueues } from "./turns.ts";
+import type { UpdateQueues } from "./update-queues.ts";
 import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
 import { decodeKeyValue, type Codec } from "./values.ts";

@@ -15,7 +15,7 @@ import type { FailoverConnection } from "../client-core/connection.ts";
 import { KvError, invalidArgument } from "../client-core/errors.ts";
 import { RPCS, responseRevision, type RequestFields } from "../client-core/rpcs.ts";
 import { sendGuardedTxn } from "./transaction.ts";
-import type { UpdateQueues } from "./turns.ts";
+import type { UpdateQueues } from "./update-queues.ts";
 import type { Bytes, Guard, Store, WriteOptions } from "./types.ts";
 import { decodeKeyValue, type Codec } from "./values.ts";
 

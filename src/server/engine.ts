@@ -2,8 +2,8 @@
 import type { Config } from "../base/config/config.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
-import { Capacity } from "../engine/node/upkeep/capacity.ts";
-import { Compactor } from "../engine/node/upkeep/compactor.ts";
+import { Capacity } from "../engine/node/maintenance/capacity.ts";
+import { Compactor } from "../engine/node/maintenance/compactor.ts";
 import { Node } from "../engine/node/node.ts";
 import type { RoutingParts } from "../routing/write-routing.ts";
 import { createRouting, type Routing } from "../routing/routing.ts";

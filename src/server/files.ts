@@ -1,8 +1,8 @@
 /** The first stage of serving: repairs the files of a member if necessary, and opens them. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
-import { logFileBytes } from "../engine/node/upkeep/disk-policy.ts";
-import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
+import { logFileBytes } from "../engine/node/maintenance/disk-policy.ts";
+import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";

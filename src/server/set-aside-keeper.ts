@@ -10,7 +10,7 @@ import { nullIfExpected } from "../base/errors.ts";
 import { pause } from "../base/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-proof.ts";
+import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-verification.ts";
 import { localSource } from "../engine/storage/rebuild/file-source.ts";
 import {
   discardSetAside,

@@ -1,6 +1,6 @@
 import type { Usage } from "../net/wire/wire.ts";
 import type { System } from "./system.ts";
-import type { Capacity } from "../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../engine/node/maintenance/capacity.ts";
 
 const MAX_AGE_MS = 5000;
 

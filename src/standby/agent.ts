@@ -8,21 +8,21 @@ import { ConditionVariable } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { expectedError, RaftKvError } from "../base/errors.ts";
-import { hasErrorName } from "../client-core/meaning.ts";
+import { hasErrorName } from "../client-core/classify.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { planCatchUp } from "./alignment.ts";
+import { planCatchUp } from "./catch-up-plan.ts";
 import { followRefusal, requireRoot, STATUS_CALL } from "./rpc/calls.ts";
 import { StandbyClaim } from "./claim.ts";
 import { notesOf } from "./notes.ts";
 import { fenceIdOf } from "./rpc/fence.ts";
 import { isTransientFailure, type ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 import { FollowSession } from "./session.ts";
 import { connectSource, requireSource, sourceAccessOf } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
-import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./upkeep.ts";
+import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./maintenance.ts";
 
 const POLL_MS = 250;
 /** If the holder of the claim writes nothing for this long, another agent takes the claim. A takeover has a longer timeout. */

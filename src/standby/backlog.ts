@@ -7,7 +7,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field } from "../base/protobuf/message-writer.ts";
 import { revisionSize, type RevisionChanges } from "./rpc/changes.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 
 const BATCHES_IN_MEMORY = 8;
 const MAX_FILE_BYTES = 1024 ** 3;

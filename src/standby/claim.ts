@@ -10,7 +10,7 @@
 import { ConditionVariable } from "../backup/agent/condition.ts";
 import { assert, defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
-import { hasErrorName } from "../client-core/meaning.ts";
+import { hasErrorName } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
@@ -18,7 +18,7 @@ import { raftCodecOf } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { LINK_CALL_TIMEOUT_MS, LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 import { notesOf, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";
 import { nextPhase, type PhaseEvent, type Phase } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";

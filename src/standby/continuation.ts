@@ -6,7 +6,7 @@
  * reads keys that the standby changed in revisions 937 to 1000 from both clusters, each at its revision. Those after
  * 990 differ, so the result is "parted".
  */
-import { isCompacted } from "../client-core/meaning.ts";
+import { isCompacted } from "../client-core/classify.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../client-core/rpcs.ts";

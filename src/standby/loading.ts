@@ -2,10 +2,10 @@
 import type { RaftKvError } from "../base/errors.ts";
 import { countKeysAtRevision, latestRevision, followRefusal } from "./rpc/calls.ts";
 import { StandbyClaim, type FollowContext } from "./claim.ts";
-import { checkSnapshotAncestry } from "./kinship.ts";
+import { checkSnapshotAncestry } from "./ancestry-check.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { NotesUpdate } from "./notes.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 import { phaseOf } from "./phase.ts";
 import { hasSameLeader, readSourcePosition } from "./rpc/position.ts";
 import type { FollowSession } from "./session.ts";

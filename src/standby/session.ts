@@ -9,7 +9,7 @@ import { changesAfter, type RevisionChanges } from "./rpc/changes.ts";
 import type { StandbyClaim, FollowContext } from "./claim.ts";
 import { leasesOf } from "./leases.ts";
 import { isTooLarge, LONG_CALL_TIMEOUT_MS, MAX_LINK_MESSAGE_BYTES, type ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 import { memberPositionOf, readSourcePosition } from "./rpc/position.ts";
 import { WatchGuard } from "./rpc/watch-guard.ts";
 import {

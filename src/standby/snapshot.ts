@@ -21,7 +21,7 @@ import { requireRoot, STATUS_CALL } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";
 import type { FollowContext } from "./claim.ts";
 import type { ClusterLink } from "./rpc/link.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 
 const SNAPSHOT = typedRpc("etcdserverpb.Maintenance", "Snapshot");
 const TIME_SLICE_MS = 20;

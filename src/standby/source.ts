@@ -2,16 +2,16 @@
 import type { ConditionVariable } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../base/errors.ts";
-import { hasErrorName, isUnimplemented } from "../client-core/meaning.ts";
+import { hasErrorName, isUnimplemented } from "../client-core/classify.ts";
 import { pause, type Clock } from "../base/clock.ts";
-import { majorityClusterAnswers } from "../net/meant-cluster.ts";
+import { majorityClusterAnswers } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { latestRevision, followRefusal } from "./rpc/calls.ts";
 import { notesOf } from "./notes.ts";
 import { isTransientFailure, ClusterLink, type ClusterAccess } from "./rpc/link.ts";
 import { advertisedAddresses, identifyServerAt } from "./members.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 
 const LIST_LIMITS = typedRpc("raft.Limits", "ListLimits");

@@ -1,13 +1,13 @@
 /** The agent's client for the standby. All its calls are idempotent, so a failed call is retried at the next member. */
 import { RaftKvError } from "../base/errors.ts";
-import { isUnimplemented } from "../client-core/meaning.ts";
+import { isUnimplemented } from "../client-core/classify.ts";
 import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { typedRpc } from "../client-core/rpcs.ts";
 import { followRefusal, STATUS_CALL } from "./rpc/calls.ts";
 import { LINK_CALL_TIMEOUT_MS, isTransientFailure, ClusterLink, LONG_CALL_TIMEOUT_MS } from "./rpc/link.ts";
-import type { FollowDependencies } from "./parts.ts";
+import type { FollowDependencies } from "./dependencies.ts";
 
 const READ = typedRpc("raft.Standby", "ReadStandby");
 const RETRY_MS = 100;

@@ -15,7 +15,7 @@ import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
-import { permissionsOfOperation } from "../../src/engine/kv/auth/needs.ts";
+import { permissionsOfOperation } from "../../src/engine/kv/auth/required-permissions.ts";
 
 const RANGE = singleKey("k");
 const WRITER: readonly AuthChange[] = [

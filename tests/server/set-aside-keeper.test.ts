@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { EARLY_RECLAIM_BYTES } from "../../src/engine/node/upkeep/disk-policy.ts";
+import { EARLY_RECLAIM_BYTES } from "../../src/engine/node/maintenance/disk-policy.ts";
 import { RETIRED_MARK } from "../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../src/sim/lifecycle/drive.ts";
 import { longTest } from "../long-test.ts";

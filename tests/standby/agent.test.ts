@@ -4,7 +4,7 @@ import type { Site } from "../../src/sim/lifecycle/site.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { nestedField, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
-import { planCatchUp } from "../../src/standby/alignment.ts";
+import { planCatchUp } from "../../src/standby/catch-up-plan.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";

@@ -5,7 +5,7 @@ import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { StandbyAgent } from "../../src/standby/agent.ts";
-import type { FollowDependencies } from "../../src/standby/parts.ts";
+import type { FollowDependencies } from "../../src/standby/dependencies.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 

@@ -14,7 +14,7 @@ import {
   type SimEtcdRequest,
 } from "../../src/sim/world/clients/etcd-messages.ts";
 import { SourceBudget } from "../../src/standby/rpc/budget.ts";
-import type { FollowDependencies } from "../../src/standby/parts.ts";
+import type { FollowDependencies } from "../../src/standby/dependencies.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { longTest } from "../long-test.ts";

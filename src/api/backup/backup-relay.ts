@@ -4,7 +4,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../leader-proxy/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
-import { callMemberAsClient } from "../pass-on.ts";
+import { callMemberAsClient } from "../call-as-client.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** The timeout for relaying a call that has no deadline. */

@@ -2,7 +2,7 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import type { Clock } from "../../base/clock.ts";
 import { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { Node } from "../../engine/node/node.ts";

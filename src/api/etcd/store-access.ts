@@ -7,7 +7,7 @@ import type { CallSource as Origin, RequiredPermissions, Authorizer } from "../.
 import { ZeroCopyPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { ApplyResult } from "../../engine/kv/state-machine.ts";
-import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -36,7 +36,7 @@ import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import { suppliedRetryIdsOf } from "./given-ids.ts";
+import { suppliedRetryIdsOf } from "./supplied-retry-ids.ts";
 
 const MAX_WAIT_MS = 7000;
 

@@ -1,7 +1,7 @@
 /** What a running server knows of its health. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
 import { pause, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";

@@ -3,7 +3,7 @@ import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { CallSource } from "../../auth/rights.ts";
-import { hasErrorName } from "../../client-core/meaning.ts";
+import { hasErrorName } from "../../client-core/classify.ts";
 import { putOutcome } from "../../leader-proxy/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";

@@ -1,7 +1,7 @@
 /** A member's metrics. Those that etcd also has keep etcd's names, so that its dashboards and alerts work. */
 import type { LimitTally } from "../limits/limit-tally.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../../engine/node/maintenance/capacity.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { REPAIR_KINDS, type Repairs } from "../../engine/node/repair/repairs.ts";

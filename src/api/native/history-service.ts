@@ -1,6 +1,6 @@
 /** The service History of raft.proto. Like etcd's services, it fails with gRPC statuses. */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
-import { resolveRevisionTime } from "../../engine/kv/history/moment.ts";
+import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { inSteps } from "../etcd/long-range.ts";

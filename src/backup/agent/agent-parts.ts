@@ -1,7 +1,7 @@
 import type { Clock } from "../../base/clock.ts";
-import type { TestRestoreParts } from "./prover.ts";
+import type { TestRestoreParts } from "./restore-tester.ts";
 import type { Sources } from "./sources.ts";
-import type { ArchiveMaintenanceParts } from "./tidying.ts";
+import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   /** The name under which the cluster records this archive's progress. */

@@ -1,7 +1,7 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { majorityClusterAnswers } from "../../net/meant-cluster.ts";
+import { majorityClusterAnswers } from "../../net/target-cluster.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";

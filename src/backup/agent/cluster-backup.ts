@@ -6,8 +6,8 @@
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
  *   note     after each listing that the cluster is still quiet (quiet-notes.ts)
  *   tend     the folder: add bases (full snapshots) and state hashes
- *   prove    the archive with a test restore (prover.ts)
- *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
+ *   prove    the archive with a test restore (restore-tester.ts)
+ *   tidy     the archive: remove old objects, and merge small ones (maintenance.ts)
  *   report   to all members what is archived (reporting.ts)
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
@@ -26,10 +26,10 @@ import { FolderWatch, KEY_CONFLICT_TEXT } from "./folder-watch.ts";
 import { confirmedGaps, GapWatch } from "./gaps.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
-import { RestoreTester } from "./prover.ts";
+import { RestoreTester } from "./restore-tester.ts";
 import { QuietNotes } from "./quiet-notes.ts";
 import type { Source } from "./sources.ts";
-import { runArchiveMaintenance } from "./tidying.ts";
+import { runArchiveMaintenance } from "./maintenance.ts";
 import { FailureLog } from "./failure-log.ts";
 import { ConditionVariable } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";

@@ -4,7 +4,7 @@ import { defined } from "../../base/assert.ts";
 import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
 import { callDirectly, DirectTransport } from "../../client-core/direct.ts";
 import { type Account, type Authenticate, Login } from "../../client-core/login.ts";
-import { isUnimplemented } from "../../client-core/meaning.ts";
+import { isUnimplemented } from "../../client-core/classify.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { NO_CREDENTIALS } from "../../net/credentials.ts";

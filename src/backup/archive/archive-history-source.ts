@@ -4,7 +4,7 @@
  */
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";
-import { resolveRevisionTime } from "../../engine/kv/history/moment.ts";
+import { resolveRevisionTime } from "../../engine/kv/history/revision-time.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { ChangeBatch, KeysQuery, HistorySource, StoredKey } from "../undo/history-source.ts";

@@ -4,7 +4,7 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { itemsIn } from "../../engine/kv/standby/items.ts";
-import { stepMatchesStore, everyItem } from "../../engine/kv/standby/take-step.ts";
+import { stepMatchesStore, everyItem } from "../../engine/kv/standby/apply-step.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 

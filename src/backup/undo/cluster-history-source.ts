@@ -1,6 +1,6 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { classifyError, isUnimplemented, isCompacted } from "../../client-core/meaning.ts";
+import { classifyError, isUnimplemented, isCompacted } from "../../client-core/classify.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../cli-client/etcd-client.ts";
 import type { HistoryCalls } from "../../cli-client/history.ts";
 import type { ChangesQuery, RevisionTime, RevisionTimeQuery } from "../../engine/kv/history/history-types.ts";

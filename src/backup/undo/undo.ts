@@ -10,7 +10,7 @@
  * it restores a in revision 10 and reports b as changed again.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { hasErrorName } from "../../client-core/meaning.ts";
+import { hasErrorName } from "../../client-core/classify.ts";
 import type { EtcdClient } from "../../cli-client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";

@@ -1,6 +1,6 @@
 import type { ByteString } from "../byte-string.ts";
 import { RaftKvError } from "../errors.ts";
-import { sliceOrCopy } from "../part.ts";
+import { sliceOrCopy } from "../slice-or-copy.ts";
 import { decodeTextAt } from "../text.ts";
 
 /** The wire types of protobuf. */

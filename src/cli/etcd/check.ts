@@ -14,7 +14,7 @@ import { bumpOf } from "../shared/revision-bump.ts";
 import { clientLimitsOf } from "./client-limits.ts";
 import { dataDirectoryOf } from "./flags.ts";
 import { readEtcdSettings } from "./image/image-settings.ts";
-import { discoverIdentity } from "./peers/own-place.ts";
+import { discoverIdentity } from "./peers/own-identity.ts";
 import { rootPasswordOf, systemWithSecret } from "./secrets.ts";
 import { checkDiscovery, creationOfFlags } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";

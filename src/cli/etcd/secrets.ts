@@ -13,7 +13,7 @@ import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 import { dataDirectoryOf, type EnvVariables } from "./flags.ts";
 import { hasData } from "./initial-cluster.ts";
-import type { DiscoveredIdentity } from "./peers/own-place.ts";
+import type { DiscoveredIdentity } from "./peers/own-identity.ts";
 import { hasCa } from "./tls-flags.ts";
 
 /** Resolves to root's initial password, or null. A bad one is a UsageError only without data, as only a new cluster uses it. */

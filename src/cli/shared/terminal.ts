@@ -4,7 +4,7 @@ import { inChunks, type TextParts } from "../../backup/text-chunks.ts";
 import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { printableLines } from "../../base/observability/printable.ts";
-import { ERASE_LINE } from "./live-line.ts";
+import { ERASE_LINE } from "./progress-line.ts";
 import type { Output } from "./result.ts";
 
 const ESC = "\u001B";

@@ -36,7 +36,7 @@ import { LineageRecorder, type Lineage, type ChecksummedEntry } from "./state/li
 import { needsSpace, declarationOf } from "./commands/declarations.ts";
 import type { CachedResponse, RememberedCall } from "./retries/remembered-calls.ts";
 import type { StandbyStep } from "./standby/standby-step.ts";
-import { applyStandbyStep } from "./standby/take-step.ts";
+import { applyStandbyStep } from "./standby/apply-step.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type ApplyResult =

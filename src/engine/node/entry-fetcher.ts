@@ -5,7 +5,7 @@ import type { Fetch, FetchedEntries } from "../raft/batch.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { CancellableWaits } from "./snapshots/cancellable-waits.ts";
 import type { TransferRate } from "./snapshots/transfer-rate.ts";
-import { maxCatchUpBytes } from "./upkeep/file-retention.ts";
+import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 
 /** The pause after a read that has found no free file descriptor. */
 const RETRY_MS = 100;

@@ -13,7 +13,7 @@ import { Pipeline } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import { TransferRate } from "./snapshots/transfer-rate.ts";
 import { EntryFetcher } from "./entry-fetcher.ts";
-import type { DiskAdmission } from "./upkeep/disk-admission.ts";
+import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
 /** Feeds the Raft core, unless the node has halted. `endsHeartbeat` marks a heartbeat's outcome, which rarely needs a turn. */

@@ -5,7 +5,7 @@ import type { Raft } from "../raft/raft.ts";
 import type { RecoveredStorage, Storage } from "../storage/storage.ts";
 import type { Clock } from "../../base/clock.ts";
 import type { Reserve } from "../storage/fs/reserve.ts";
-import type { DiskSpace } from "./upkeep/disk-space.ts";
+import type { DiskSpace } from "./maintenance/disk-space.ts";
 import type { NodeEvent } from "./node-event.ts";
 import type { Transport } from "./transport.ts";
 import type { Configuration } from "../raft/configuration.ts";
@@ -22,7 +22,7 @@ export interface NodeLimits {
   readonly maxPendingRpcs: number;
 }
 
-/** Limits on the history that automatic compaction keeps (upkeep/compactor.ts). Slow readers may pin slightly more. */
+/** Limits on the history that automatic compaction keeps (maintenance/compactor.ts). Slow readers may pin slightly more. */
 export interface HistoryOptions {
   /** The number of key changes to keep. */
   readonly revisions: number;

@@ -6,7 +6,7 @@
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
- *   4. Run housekeeping, if the state has changed or it was requested (chores.ts): answer reads, begin a snapshot.
+ *   4. Run housekeeping, if the state has changed or it was requested (housekeeping-schedule.ts): answer reads, begin a snapshot.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
  * to wait for it.
@@ -24,8 +24,8 @@ import { DiskStall } from "./checks/disk-stall.ts";
 import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
-import { PeerReconnectWatch } from "./checks/return-watch.ts";
-import { HousekeepingSchedule } from "./chores.ts";
+import { PeerReconnectWatch } from "./checks/peer-reconnect-watch.ts";
+import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
 import type { Batch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type Readiness } from "./linearizable-reads.ts";
@@ -47,9 +47,9 @@ import { Ticker } from "./ticker.ts";
 import { TimeOfDay } from "./checks/time-of-day.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
-import { DiskAdmission } from "./upkeep/disk-admission.ts";
+import { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { proposalOf } from "../kv/commands/proposal.ts";
-import { Maintenance } from "./upkeep/maintenance.ts";
+import { Maintenance } from "./maintenance/maintenance.ts";
 import { NodeHealth } from "./checks/node-health.ts";
 
 /** A leadership transfer's deadline, in election timeouts: one for the transfer, and the rest for the election. */

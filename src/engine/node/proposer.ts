@@ -13,7 +13,7 @@ import {
   type ProposalRefusal,
   type AcceptedOutcome,
 } from "./pending-proposals.ts";
-import type { DiskAdmission } from "./upkeep/disk-admission.ts";
+import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 
 /** How long a caller waits for its write to be committed, as at etcd. */
 const COMMIT_TIMEOUT_MS = 7000;

@@ -8,7 +8,7 @@ import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-w
 import { checkedCounter, invalid } from "../../base/received.ts";
 import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
-import { sliceOrCopy } from "../../base/part.ts";
+import { sliceOrCopy } from "../../base/slice-or-copy.ts";
 
 /** Protobuf field numbers. */
 const TERM = 1;

@@ -88,7 +88,7 @@ export interface AppendEntriesReply {
   /** Health reports that help the leader detect its own faults (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
-  /** The follower's free disk space, if it is low. Only the drivers use it (node/upkeep/disk-admission.ts). */
+  /** The follower's free disk space, if it is low. Only the drivers use it (node/maintenance/disk-admission.ts). */
   readonly roomBytes?: number | undefined;
   /** The follower's wall-clock time. Only the drivers use it (node/checks/time-of-day.ts). */
   readonly timeOfDayMs?: number | undefined;

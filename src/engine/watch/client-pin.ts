@@ -11,7 +11,7 @@ const MAX_OVERDUE_CHECKS = 5;
 /**
  * A pin that lasts as long as a client takes to read. So that a slow client keeps neither history nor disk space for ever, it expires
  * about five minutes after its revision was compacted, or a snapshot has replaced its store. It ends sooner when the store comes
- * near a limit (node/upkeep/pin-limit.ts).
+ * near a limit (node/maintenance/pin-limit.ts).
  */
 export class ClientPin {
   readonly store: StoreReader;

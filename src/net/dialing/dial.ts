@@ -9,7 +9,7 @@ import type { Timer } from "../../base/clock.ts";
 import { splitAddress } from "../grpc/client/client-socket.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import type { GrpcConnectionSettings } from "../grpc/client/socket-connection.ts";
-import { verifyPeerIdentity } from "./greeting.ts";
+import { verifyPeerIdentity } from "./identity-check.ts";
 import type { Network, DialRoute } from "./network.ts";
 import type { DialSuccess, DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 

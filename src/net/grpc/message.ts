@@ -4,7 +4,7 @@
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
  */
-import { sliceOrCopy } from "../../base/part.ts";
+import { sliceOrCopy } from "../../base/slice-or-copy.ts";
 import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { RecordReader } from "./http2/record-reader.ts";

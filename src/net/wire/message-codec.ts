@@ -10,7 +10,7 @@ import type { ByteChain } from "../../base/byte-chain.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { writePrefix } from "../grpc/message.ts";
-import { type FastCodec, FAST_CODECS } from "./shortcuts.ts";
+import { type FastCodec, FAST_CODECS } from "./fast-codecs.ts";
 import type { ListWriter, Outgoing } from "./wire.ts";
 import { invalid } from "../../base/received.ts";
 

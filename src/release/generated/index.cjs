@@ -206,7 +206,7 @@ async function sleep(ms, { deadline = Infinity, signal }) {
   await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
 }
 
-// src/sdk/endable.ts
+// src/sdk/abortable-generator.ts
 function abortableGenerator(signal, start, closing) {
   if (signal !== undefined && typeof signal?.addEventListener !== "function")
     return start(signal);
@@ -243,7 +243,7 @@ function abortableGenerator(signal, start, closing) {
   return Object.assign(Object.create(inner), methods);
 }
 
-// src/sdk/holdings.ts
+// src/sdk/client-resources.ts
 var import_node_async_hooks = require("node:async_hooks");
 
 // proto/schemas.ts
@@ -386,7 +386,7 @@ function describeError(error) {
 }
 var UNSUPPORTED = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
 
-// src/base/part.ts
+// src/base/slice-or-copy.ts
 var MAX_INLINE_BYTES = 1000;
 function sliceOrCopy(bytes, start, end) {
   if (end - start > MAX_INLINE_BYTES)
@@ -846,7 +846,7 @@ function writePrefix(writer) {
 }
 var MIN_VIEWED_SHARE = 7 / 8;
 
-// src/net/wire/shortcuts.ts
+// src/net/wire/fast-codecs.ts
 var CLUSTER_ID = 16;
 var MAX_FIELDS = 2048;
 var NO_BYTES = Buffer.alloc(0);
@@ -1530,7 +1530,7 @@ function warn(message) {
   process.emitWarning(message, "RaftKvWarning");
 }
 
-// src/sdk/holdings.ts
+// src/sdk/client-resources.ts
 var RELEASE_MS = 250;
 var CLOSE_MS = 5000;
 
@@ -1877,7 +1877,7 @@ function reasonOf({ reason, message }) {
   return reason === "" ? reasonOfText(message) : reason;
 }
 
-// src/client-core/meaning.ts
+// src/client-core/classify.ts
 var BY_NAME = new Map([
   ["noLeader", ["unavailable", "none", "otherMember"]],
   ["learner", ["unavailable", "none", "otherMember"]],
@@ -3332,7 +3332,7 @@ function newStore(connection, codec, resources, updateQueues) {
   };
 }
 
-// src/sdk/turns.ts
+// src/sdk/update-queues.ts
 var import_node_async_hooks2 = require("node:async_hooks");
 var MAX_CALLBACK_MS = 2500;
 

@@ -2,7 +2,7 @@
 import { defined } from "../../base/assert.ts";
 import { integerOf, rangeArgument, requireOptions, requireType } from "../arguments.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
-import { abortableGenerator } from "../endable.ts";
+import { abortableGenerator } from "../abortable-generator.ts";
 import { KvError } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type {

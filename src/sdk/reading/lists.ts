@@ -11,7 +11,7 @@ import {
 } from "../arguments.ts";
 import { abortError, withinBudget } from "../../client-core/budget.ts";
 import type { FailoverConnection } from "../../client-core/connection.ts";
-import { abortableGenerator } from "../endable.ts";
+import { abortableGenerator } from "../abortable-generator.ts";
 import { hasCode } from "../../client-core/errors.ts";
 import { RPCS } from "../../client-core/rpcs.ts";
 import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";

@@ -24,7 +24,7 @@ import {
   acceptsClaims,
 } from "./model/intent.ts";
 import type { RecoveryOrder } from "./model/order.ts";
-import { isInUse } from "./model/own-presence.ts";
+import { isInUse } from "./model/own-peer-state.ts";
 import type { PeerName } from "./model/platform.ts";
 import type { Action } from "./model/step.ts";
 import { type StartingMember, bootstrapIdOf } from "./starting-member.ts";
@@ -32,7 +32,7 @@ import { bootstrap } from "./steps/bootstrap.ts";
 import { convert } from "./steps/conversion.ts";
 import { announceForce } from "./steps/force-notice.ts";
 import { type ForceAnnouncer, forceByOrder, forceNewCluster } from "./steps/forcing.ts";
-import { bootstrapAlone, recordCluster } from "./steps/founding.ts";
+import { bootstrapAlone, recordCluster } from "./steps/platform-bootstrap.ts";
 import { join } from "./steps/joining.ts";
 import { saveMark } from "./steps/marking.ts";
 import { type NewServer, checkDisk } from "./steps/new-server.ts";

@@ -15,7 +15,7 @@ import {
   orderText,
   parseOrder,
 } from "./model/order.ts";
-import { isFromOtherInstallation } from "./model/own-presence.ts";
+import { isFromOtherInstallation } from "./model/own-peer-state.ts";
 import type { PeerName, PlatformView } from "./model/platform.ts";
 import type { Advice, WaitStep } from "./model/step.ts";
 import { LEADERLESS_MS, PARTITION_MS, hasUnknownFiles } from "./model/verdict.ts";

@@ -19,7 +19,7 @@ import { finishSettingAside } from "./facts/own-files.ts";
 import { examineLog, readLocalState } from "./facts/read-local.ts";
 import { type Facts, type NoFiles, type OwnFiles, type PeerState, filesOf } from "./model/facts.ts";
 import { type BootstrapStep, type ManualIntent, acceptsClaims } from "./model/intent.ts";
-import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-presence.ts";
+import { UNKNOWN_PEER_STATE, peerStateWhileWaiting } from "./model/own-peer-state.ts";
 import type { Action, ServeStep, WaitStep } from "./model/step.ts";
 import { withNextStep } from "./next-step.ts";
 import { RepeatingLog } from "./repeating-log.ts";

@@ -9,7 +9,7 @@ import {
   type AdviceContext,
 } from "../../health/advice.ts";
 import { quotedCommand, saveCommand, type CallFlags } from "../../health/command-text.ts";
-import { targetClusterStatuses } from "../../net/meant-cluster.ts";
+import { targetClusterStatuses } from "../../net/target-cluster.ts";
 import { withNames } from "../../health/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";

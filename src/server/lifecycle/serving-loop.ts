@@ -31,7 +31,7 @@ import {
   isLeading,
   isOnlyVoter,
 } from "./model/facts.ts";
-import { isFromOtherInstallation, isInUse } from "./model/own-presence.ts";
+import { isFromOtherInstallation, isInUse } from "./model/own-peer-state.ts";
 import type { ServeStep } from "./model/step.ts";
 import { RepeatingLog } from "./repeating-log.ts";
 import { saveMark } from "./steps/marking.ts";

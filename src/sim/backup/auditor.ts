@@ -15,7 +15,7 @@ import { headerOf, keyValueOf, request } from "../world/clients/etcd-messages.ts
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { Objects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
-import { statesBetween, ObservedStates, type ObservedState } from "./true-past.ts";
+import { statesBetween, ObservedStates, type ObservedState } from "./observed-states.ts";
 
 const MESSAGE_DELAY_MS = 50;
 /** Roughly the number of revisions that the workload writes after a rollback. */

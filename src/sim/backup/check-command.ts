@@ -7,7 +7,7 @@ import type { Site } from "../lifecycle/site.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import type { RestoreAuditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
-import { statesBetween } from "./true-past.ts";
+import { statesBetween } from "./observed-states.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";

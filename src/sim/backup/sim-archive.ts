@@ -2,7 +2,7 @@
 import { Authenticator } from "../../auth/identity.ts";
 import { BackupAgent } from "../../backup/agent/agent.ts";
 import { RemoteSources } from "../../backup/agent/sources.ts";
-import { testRestoreArchive } from "../../backup/archive/proof.ts";
+import { testRestoreArchive } from "../../backup/archive/test-restore.ts";
 import type { ArchiveReadContext } from "../../backup/archive/replay.ts";
 import { ScratchFile } from "../../backup/archive/scratch-file.ts";
 import { MissingKey } from "../../backup/objects/encryption.ts";

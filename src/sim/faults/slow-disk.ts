@@ -3,7 +3,7 @@ import { DEFAULT_TUNING } from "../../engine/kv/store/tuning.ts";
 import { ELECTION_TIMEOUT_US } from "../checks/raft/timeouts.ts";
 import { check } from "../checks/violation.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation } from "../world/clients/judged-calls.ts";
+import { checkedOperation } from "../world/clients/checked-calls.ts";
 import { plainRange, RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 

@@ -4,7 +4,7 @@
  */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation } from "../world/clients/judged-calls.ts";
+import { checkedOperation } from "../world/clients/checked-calls.ts";
 import { RandomOperations } from "../world/clients/random-operations.ts";
 import { readSome } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";

@@ -45,7 +45,7 @@ import { damageMajority } from "./damage/rebuilds.ts";
 import { rotFiles } from "./damage/rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
 import { makeTargetedMembershipChanges, removeNeededVoter } from "./targeted-membership-changes.ts";
-import { disableLeader } from "./useless-leader.ts";
+import { disableLeader } from "./disabled-leader.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
 import {
   cutFollowersLog,

@@ -4,7 +4,7 @@ import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { check } from "../checks/violation.ts";
 import { lock, unlock } from "../world/clients/contender.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
-import { checkedOperation, checkedWrite } from "../world/clients/judged-calls.ts";
+import { checkedOperation, checkedWrite } from "../world/clients/checked-calls.ts";
 import { grantWithAutoId, renew, timeToLive } from "../world/clients/leaseholder.ts";
 import { RANGE_KEYS, RandomOperations } from "../world/clients/random-operations.ts";
 import type { HealedCluster } from "./healed-cluster.ts";

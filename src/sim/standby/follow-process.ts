@@ -5,7 +5,7 @@ import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../base/clock.ts";
 import { SourceBudget } from "../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../standby/rpc/link.ts";
-import type { FollowDependencies } from "../../standby/parts.ts";
+import type { FollowDependencies } from "../../standby/dependencies.ts";
 import { createScratch } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";

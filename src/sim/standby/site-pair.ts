@@ -6,7 +6,7 @@ import type { OutcomeCounts } from "../lifecycle/clients.ts";
 import { Site } from "../lifecycle/site.ts";
 import { FollowProcess, type FollowCommand } from "./follow-process.ts";
 import { SourceMeter } from "./source-meter.ts";
-import { StandbyChecker } from "./witness.ts";
+import { StandbyChecker } from "./standby-checker.ts";
 import { StandbyWorkload } from "./workload.ts";
 import { reload, UNPROVEN_ANCESTRY_MESSAGE } from "../../standby/loading.ts";
 

@@ -5,7 +5,7 @@ import type { Site } from "../lifecycle/site.ts";
 import { ProtoFields } from "../world/clients/etcd-messages.ts";
 import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
-import type { StandbyChecker } from "./witness.ts";
+import type { StandbyChecker } from "./standby-checker.ts";
 
 const SNAPSHOTS_AT_ONCE = 4;
 const SNAPSHOT_EVERY_MS = 5000;

@@ -8,7 +8,7 @@ import type { SimMachine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
-import { fallFarBehind, fillStandby, restartInLoop } from "./burdens.ts";
+import { fallFarBehind, fillStandby, restartInLoop } from "./source-load-faults.ts";
 import { wipeSource, loseWrites, rollBack } from "./lost-writes.ts";
 import { SitePair } from "./site-pair.ts";
 import { Takeovers } from "./takeovers.ts";

@@ -18,7 +18,7 @@ import {
   type SimEtcdRequest,
 } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { StandbyChecker } from "./witness.ts";
+import type { StandbyChecker } from "./standby-checker.ts";
 
 const EVERY_KEY: readonly Field[] = [
   [1, "\0"],

@@ -10,7 +10,7 @@
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
-import { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
+import { DiskSpace } from "../../engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";

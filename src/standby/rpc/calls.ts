@@ -1,6 +1,6 @@
 /** Helpers for the calls of etcd's API that go to both the source and the standby. */
 import { RaftKvError } from "../../base/errors.ts";
-import { hasErrorName } from "../../client-core/meaning.ts";
+import { hasErrorName } from "../../client-core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { responseRevision, typedRpc, RPCS } from "../../client-core/rpcs.ts";
 import { LONG_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";

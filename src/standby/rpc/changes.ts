@@ -1,7 +1,7 @@
 /** Reads the revisions of a cluster from one watch of all keys. */
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { isCompacted } from "../../client-core/meaning.ts";
+import { isCompacted } from "../../client-core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { versionItem } from "../../engine/kv/standby/items.ts";
 import {

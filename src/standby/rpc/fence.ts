@@ -4,7 +4,7 @@
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
-import { hasErrorName } from "../../client-core/meaning.ts";
+import { hasErrorName } from "../../client-core/classify.ts";
 import { typedRpc, RPCS } from "../../client-core/rpcs.ts";
 import { latestRevision, STATUS_CALL, type RpcTarget } from "./calls.ts";
 

@@ -12,7 +12,7 @@ import {
   errorStatusOf,
   isDenial,
   type ErrorClass,
-} from "../../client-core/meaning.ts";
+} from "../../client-core/classify.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";

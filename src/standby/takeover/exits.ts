@@ -12,7 +12,7 @@ import { StandbyClaim, type FollowContext } from "../claim.ts";
 import { notesOf } from "../notes.ts";
 import { corruptAlarmIds, fenceIdOf, setFence } from "../rpc/fence.ts";
 import { IDENTIFY_TIMEOUT_MS, identifyServerAt } from "../members.ts";
-import type { FollowDependencies } from "../parts.ts";
+import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";

@@ -7,7 +7,7 @@ import { nullIfExpected } from "../../base/errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { corruptAlarmIds } from "../rpc/fence.ts";
 import { notesOf } from "../notes.ts";
-import type { FollowDependencies } from "../parts.ts";
+import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, sourceAccessOf } from "../source.ts";
 

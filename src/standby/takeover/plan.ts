@@ -9,7 +9,7 @@ import { notesOf } from "../notes.ts";
 import { corruptAlarmIds, fenceIdOf, hasOnlyFence } from "../rpc/fence.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers } from "../members.ts";
-import type { FollowDependencies } from "../parts.ts";
+import type { FollowDependencies } from "../dependencies.ts";
 import { phaseOf } from "../phase.ts";
 import { connectSource, requireSource, checkFormerSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";

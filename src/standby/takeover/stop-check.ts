@@ -11,7 +11,7 @@ import type { PortState } from "../../net/dialing/port-probe.ts";
 import type { SourceMember } from "../../net/wire/wire.ts";
 import type { ClusterLink } from "../rpc/link.ts";
 import { advertisedMembers, identifyServerAt } from "../members.ts";
-import type { FollowDependencies } from "../parts.ts";
+import type { FollowDependencies } from "../dependencies.ts";
 
 /**
  * How long a stopping member may still serve clients. etcd closes its client ports first, renews leases on open streams

@@ -17,12 +17,12 @@ import { compareHistories } from "../continuation.ts";
 import { fenceIdOf, hasOnlyFence, setFence, refusesWrites, FENCE_INEFFECTIVE_MESSAGE } from "../rpc/fence.ts";
 import { reconcileLeases, sourceLeases } from "../leases.ts";
 import { isTransientFailure, type ClusterLink } from "../rpc/link.ts";
-import type { FollowDependencies } from "../parts.ts";
+import type { FollowDependencies } from "../dependencies.ts";
 import { isTakingOver, phaseOf } from "../phase.ts";
 import { FollowSession } from "../session.ts";
 import { connectSource, requireSource, sourceAccessOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { compareAllKeys } from "../upkeep.ts";
+import { compareAllKeys } from "../maintenance.ts";
 import { invalidateUsersMark, leaveTakeover, FROZEN_USERS_MESSAGE, lacksUsers } from "../users.ts";
 import { respondingAddresses } from "./exits.ts";
 import {

@@ -17,7 +17,7 @@ import type { Clock } from "../../../src/base/clock.ts";
 import { Node } from "../../../src/engine/node/node.ts";
 import type { PeerReply } from "../../../src/engine/node/peer-message.ts";
 import type { Transport } from "../../../src/engine/node/transport.ts";
-import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
+import { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
@@ -26,7 +26,7 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
-import { testRestoreArchive } from "../../../src/backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../src/backup/archive/test-restore.ts";
 import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 
 export const IDS = [0, 1, 2] as const;

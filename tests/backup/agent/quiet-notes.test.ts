@@ -1,7 +1,7 @@
 import { expect, mock, test } from "bun:test";
 import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-time.ts";
-import { outdatedNotes } from "../../../src/backup/upkeep/expiry.ts";
+import { outdatedNotes } from "../../../src/backup/maintenance/expiry.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/base/clock.ts";

@@ -1,7 +1,7 @@
 import { expect, test, mock, spyOn } from "bun:test";
 import { readHistoryCatalogue, readLogObject } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
-import { testRestoreArchive } from "../../../src/backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../src/backup/archive/test-restore.ts";
 import { verifyCluster } from "../../../src/backup/archive/verification.ts";
 import { objectBytes, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";

@@ -3,7 +3,7 @@ import { formatUrl } from "../../../src/base/config/peers.ts";
 import { readFlags } from "../../../src/cli/etcd/flags.ts";
 import { recoveryOrderOf } from "../../../src/cli/etcd/peers/joining-flags.ts";
 import type { LocalHost } from "../../../src/cli/etcd/peers/machine.ts";
-import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-place.ts";
+import { discoverIdentity, type DiscoveredIdentity } from "../../../src/cli/etcd/peers/own-identity.ts";
 import { systemWithSecret } from "../../../src/cli/etcd/secrets.ts";
 import { parseOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { SystemNames } from "../../../src/net/dialing/system-names.ts";

@@ -1,7 +1,7 @@
 import { setImmediate } from "node:timers/promises";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
-import { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
+import { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import type { NodeEvent } from "../../../src/engine/node/node-event.ts";
 import type { NodeContext } from "../../../src/engine/node/node-parts.ts";
 import { FakeStorage } from "./fake-storage.ts";

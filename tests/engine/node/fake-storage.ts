@@ -1,7 +1,7 @@
 import { assert, defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
-import type { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
+import type { DiskSpace } from "../../../src/engine/node/maintenance/disk-space.ts";
 import type { Persist } from "../../../src/engine/raft/batch.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
 import { entryByteLength, type Entry, type MemberId } from "../../../src/engine/raft/entry.ts";

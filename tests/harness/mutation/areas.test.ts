@@ -11,7 +11,9 @@ test("the core is judged by its quick tests and the scenarios, before its slow t
 
 test("the long tests of a quick file judge with the slow tests", () => {
   for (const kind of ["quick tests", "slow tests"] as const)
-    expect(testFilesOf("src/standby/kinship.ts", kind)).toContain("tests/standby/kinship.test.ts");
+    expect(testFilesOf("src/standby/ancestry-check.ts", kind)).toContain(
+      "tests/standby/ancestry-check.test.ts",
+    );
 });
 
 test.each([...AREA_NAMES])("each folder of the area %s has judges", (name) => {

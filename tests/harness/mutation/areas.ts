@@ -19,7 +19,7 @@ const AREAS: Readonly<Record<string, Area>> = {
     tests: [
       "engine/storage/{rebuild,recovery}/*",
       "engine/storage/log/end-mark",
-      "server/lifecycle/steps/roll-call",
+      "server/lifecycle/steps/term-poll",
       "engine/storage/file-scrubber",
       "server/lifecycle/steps/{rebuilding,damaged-member}",
     ],
@@ -29,19 +29,19 @@ const AREAS: Readonly<Record<string, Area>> = {
       "src/engine/kv/state/lineage.ts",
       "src/engine/node/checks/{history-guard,log-history}.ts",
       "src/backup/agent/continuation.ts",
-      "src/standby/{continuation,kinship,phase}.ts",
+      "src/standby/{continuation,ancestry-check,phase}.ts",
     ],
     tests: [
       "engine/kv/state/lineage",
       "engine/node/checks/*history*",
       "backup/agent/*",
-      "standby/{continuation,kinship,phase,agent,stories}",
+      "standby/{continuation,ancestry-check,phase,agent,stories}",
     ],
   },
   archive: {
-    sources: ["src/backup/{archive,upkeep,agent}/*.ts"],
+    sources: ["src/backup/{archive,maintenance,agent}/*.ts"],
     tests: [
-      "backup/{archive,upkeep,agent}/*",
+      "backup/{archive,maintenance,agent}/*",
       "cli/commands/backup/archive-commands",
       "cli/commands/keys/undo-source",
       "server/lifecycle/steps/restoring",
@@ -49,8 +49,8 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/client-core/{call,connection,endpoint,failure,login,meaning,replacement,silence,write-ids}.ts",
-      "src/sdk/{client,holdings,lease,locks,registration,turns}.ts",
+      "src/client-core/{call,connection,endpoint,failure,login,classify,replacement,silence,write-ids}.ts",
+      "src/sdk/{client,client-resources,lease,locks,registration,update-queues}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [
@@ -64,7 +64,7 @@ const AREAS: Readonly<Record<string, Area>> = {
   access: {
     sources: [
       "src/auth/{guard,known-users,rights,stale-users,tokens}.ts",
-      "src/engine/kv/auth/{auth-state,needs,permission}.ts",
+      "src/engine/kv/auth/{auth-state,required-permissions,permission}.ts",
       "src/server/client-gate.ts",
       "src/server/membership/users-watch.ts",
     ],

@@ -2,7 +2,7 @@ import { expect, mock, test } from "bun:test";
 import { once } from "node:events";
 import { pause } from "../../../src/base/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
-import { ClientResources } from "../../../src/sdk/holdings.ts";
+import { ClientResources } from "../../../src/sdk/client-resources.ts";
 import type { HeldLock } from "../../../src/sdk/locks.ts";
 import { ScriptedServers } from "./scripted-servers.ts";
 

@@ -20,7 +20,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     violates: "Convergence",
     what: "A server does not notice that its disk has free space again.",
-    file: "src/engine/node/upkeep/disk-space.ts",
+    file: "src/engine/node/maintenance/disk-space.ts",
     find: '    this.#change(false, "");\n',
     replace: "",
     focus: targeting("fillLeadersDisk"),

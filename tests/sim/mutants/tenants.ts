@@ -147,7 +147,7 @@ export const tenantMutants: readonly Mutant[] = [
     rule: "H1",
     violates: "History",
     what: "The time of any revision is that of the latest one.",
-    file: "src/engine/kv/history/moment.ts",
+    file: "src/engine/kv/history/revision-time.ts",
     find: 'answer("found", query.revision)',
     replace: 'answer("found", present)',
     focus: TENANTS,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { PortState } from "../../../src/net/dialing/port-probe.ts";
-import type { FollowDependencies } from "../../../src/standby/parts.ts";
+import type { FollowDependencies } from "../../../src/standby/dependencies.ts";
 import {
   RESTART_WAIT_MS,
   StopCheck,

@@ -4,7 +4,7 @@
  */
 import { $ } from "bun";
 import { join } from "node:path";
-import { SMALL_ADDITION_BYTES } from "../../../src/engine/node/upkeep/disk-policy.ts";
+import { SMALL_ADDITION_BYTES } from "../../../src/engine/node/maintenance/disk-policy.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { PATIENT } from "../../harness/settings.ts";

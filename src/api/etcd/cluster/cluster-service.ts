@@ -1,5 +1,5 @@
 /** etcd's MemberList, Status and Defragment calls, and the gRPC health check. */
-import type { Capacity } from "../../../engine/node/upkeep/capacity.ts";
+import type { Capacity } from "../../../engine/node/maintenance/capacity.ts";
 import { pause, type Clock } from "../../../base/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";

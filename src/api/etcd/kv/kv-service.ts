@@ -33,7 +33,10 @@ import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transa
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
+import {
+  type RequiredPermission,
+  permissionsOfOperation,
+} from "../../../engine/kv/auth/required-permissions.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
 

@@ -17,7 +17,10 @@ import { asField, responseInSteps, singleChunkMessage } from "../long-result.ts"
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
+import {
+  type RequiredPermission,
+  permissionsOfOperation,
+} from "../../../engine/kv/auth/required-permissions.ts";
 
 /** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
 export const FIRST_CHUNK_KEYS = 10;

@@ -14,14 +14,14 @@ import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { LeaderRequestHandler, UrgentRequestHooks } from "../../../routing/forward-handler.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
-import { RenewalBatcher } from "./renewal-gathering.ts";
+import { RenewalBatcher } from "./renewal-batcher.ts";
 import { inSteps } from "../long-range.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
-import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/auth/needs.ts";
+import { type RequiredPermission, permissionsOfLease } from "../../../engine/kv/auth/required-permissions.ts";
 
 /** A shorter TTL is raised: the lease must outlive an election. */
 const MIN_TTL_SECONDS = 2;

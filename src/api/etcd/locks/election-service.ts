@@ -29,7 +29,7 @@ import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { queueOf } from "../../../net/requests/etcd-requests.ts";
-import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
+import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
   const { headers, machine } = context;

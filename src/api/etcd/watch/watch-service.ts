@@ -25,7 +25,7 @@ import {
   type WatchNotice,
 } from "./watch-messages.ts";
 import { WatchOutbox } from "./watch-outbox.ts";
-import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
+import type { RequiredPermission } from "../../../engine/kv/auth/required-permissions.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;

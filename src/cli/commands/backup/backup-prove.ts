@@ -1,6 +1,6 @@
 /** Runs the agent's test restore in a child process, so that the agent itself needs no memory for a restored state. */
 import { setPriority } from "node:os";
-import { testRestoreArchive } from "../../../backup/archive/proof.ts";
+import { testRestoreArchive } from "../../../backup/archive/test-restore.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { selfCommand } from "../../../base/process/self-command.ts";

@@ -19,7 +19,7 @@ import {
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
 import { retention, freeText, seconds } from "../../shared/values.ts";
-import { longLivedConnection } from "./lasting-connection.ts";
+import { longLivedConnection } from "./long-lived-connection.ts";
 import { testRestoreInChild } from "./backup-prove.ts";
 import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 import { refuseCopiedPod } from "../../kubernetes/copied-pod.ts";

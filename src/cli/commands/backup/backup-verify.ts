@@ -3,7 +3,7 @@ import { verifyCluster, type Verification } from "../../../backup/archive/verifi
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { commandReadContext, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { clusterText, coverageJson, coverageRows, markJson, shownClusters, type Row } from "./coverage.ts";
 
 export const backupVerifyCommand = command({

@@ -8,7 +8,7 @@ import { oldBenchFields } from "../../legacy/bench-fields.ts";
 import { OLD_BENCH_OPTIONS } from "../../legacy/spellings.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { seconds, serverList, share } from "../../shared/values.ts";
 
 /** A server accepts this many calls at once on one connection. */

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { committedIndexOf, stopVerdict } from "../../../health/stopping.ts";
 import {
   backupLagOf,

@@ -3,7 +3,7 @@
  * its handshake, so the client may have a new one already.
  */
 import { expectedError, RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { ExpiringClient, MemberStatus } from "../../../net/wire/wire.ts";
 import type { FrontendClient } from "../../../cli-client/frontend-client.ts";
 

@@ -6,7 +6,7 @@ import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
 import { printable } from "../../../base/observability/printable.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";

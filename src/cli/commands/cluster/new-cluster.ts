@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";

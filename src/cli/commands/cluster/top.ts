@@ -3,7 +3,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";

@@ -8,7 +8,7 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { checksumText } from "../../../engine/storage/text-record.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import { commandReadContext } from "../../shared/archive/restore-options.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import type { FinishedResult } from "../../shared/result.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 

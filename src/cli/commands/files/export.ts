@@ -10,7 +10,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
-import { withByteProgress } from "../../shared/live-line.ts";
+import { withByteProgress } from "../../shared/progress-line.ts";
 import { filePath, utf8Text } from "../../shared/values.ts";
 import { openReadTarget, READING_OPTIONS } from "../keys/past-options.ts";
 

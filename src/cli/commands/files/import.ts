@@ -4,7 +4,7 @@ import { readImportFile } from "../../../backup/import-file.ts";
 import { LineError } from "../../../backup/records.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { filePath } from "../../shared/values.ts";
 
 export const importCommand = clientCommand({

@@ -26,7 +26,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { REVISION_ROLLBACK_WARNING } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, command, option, optionalArgument } from "../../shared/command.ts";
-import { ProgressLine, withByteProgress } from "../../shared/live-line.ts";
+import { ProgressLine, withByteProgress } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import { directoryPath, filePath } from "../../shared/values.ts";

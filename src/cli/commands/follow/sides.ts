@@ -15,7 +15,7 @@ import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
 import { SourceBudget } from "../../../standby/rpc/budget.ts";
 import type { ClusterAccess } from "../../../standby/rpc/link.ts";
-import type { FollowDependencies } from "../../../standby/parts.ts";
+import type { FollowDependencies } from "../../../standby/dependencies.ts";
 import { dialerOf, type ConnectionFlags } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
 import { connectionTargetOf, tlsFilesOf } from "../../shared/connection/destination.ts";

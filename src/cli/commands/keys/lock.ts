@@ -6,7 +6,7 @@ import { HeldLease } from "../../../sdk/lease.ts";
 import { acquire, type Contender, type HeldLock } from "../../../sdk/locks.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { duration, utf8Text } from "../../shared/values.ts";
 
 export const lockCommand = clientCommand({

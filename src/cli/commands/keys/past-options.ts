@@ -19,7 +19,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { ARCHIVE_OPTIONS, archiveLocationReader } from "../../shared/archive/archive-options.ts";
 import { commandReadContext, openArchiveAt, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printRemark } from "../../shared/terminal.ts";
 import { pastPoint } from "../../shared/values.ts";

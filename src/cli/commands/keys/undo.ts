@@ -9,13 +9,13 @@ import { UndoOperation, type UndoContext, type UndoGoal } from "../../../backup/
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { FrontendClient } from "../../../cli-client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION } from "../../shared/keys.ts";
-import { ProgressLine } from "../../shared/live-line.ts";
+import { ProgressLine } from "../../shared/progress-line.ts";
 import { UsageError, type FinishedResult } from "../../shared/result.ts";
 import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts";
 import { pastPoint, utf8Text } from "../../shared/values.ts";

@@ -14,7 +14,7 @@ import { SUPPORTED_FLAGS, type EtcdFlags, type Settings } from "../../etcd/flag-
 import { dataDirectoryOf } from "../../etcd/flags.ts";
 import { readEtcdSettings, switchToImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
 import { recoveryOrderOf } from "../../etcd/peers/joining-flags.ts";
-import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-place.ts";
+import { waitForIdentity, type DiscoveredIdentity } from "../../etcd/peers/own-identity.ts";
 import { rootPasswordOf, systemWithSecret } from "../../etcd/secrets.ts";
 import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {

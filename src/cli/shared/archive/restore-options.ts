@@ -9,7 +9,7 @@ import { spoolDirectory } from "../../../backup/backup-input.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { option, type ValuesOf } from "../command.ts";
-import type { ProgressLine } from "../live-line.ts";
+import type { ProgressLine } from "../progress-line.ts";
 import { UsageError } from "../result.ts";
 import { printRemark } from "../terminal.ts";
 import { pastPoint } from "../values.ts";

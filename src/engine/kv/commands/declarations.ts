@@ -25,7 +25,7 @@ import {
   permissionsOfLease,
   type LeaseStore,
   type RequiredPermission,
-} from "../auth/needs.ts";
+} from "../auth/required-permissions.ts";
 import { singleKey } from "../key-range.ts";
 import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 

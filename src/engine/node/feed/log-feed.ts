@@ -1,6 +1,6 @@
 /**
  * The applied log, for the agent of a continuous backup. Entries come from the log, or from old log files that are held for the archive
- * (upkeep/file-retention.ts). Nothing here adds an entry to the log, or makes a write wait.
+ * (maintenance/file-retention.ts). Nothing here adds an entry to the log, or makes a write wait.
  */
 import { firstWhere } from "../../../base/bisect.ts";
 import { RaftKvError, stoppingError } from "../../../base/errors.ts";

@@ -18,7 +18,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
-import { tightLogBytes } from "../upkeep/disk-policy.ts";
+import { tightLogBytes } from "../maintenance/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import { isOwnSlot, staggerFraction } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
@@ -368,7 +368,7 @@ export class SnapshotTaker {
   /**
    * Returns the last entry that the log need not keep. Followers that reconnect soon need the last `keepEntries` ones before the
    * snapshot, up to half of `bytes`. Reachable followers keep all that they lack, up to `bytes`, or up to the size of a snapshot of
-   * format 4. Unlike the files that are held for followers (upkeep/file-retention.ts), these entries also stay on a full disk.
+   * format 4. Unlike the files that are held for followers (maintenance/file-retention.ts), these entries also stay on a full disk.
    */
   #lastUnneeded(snapshotIndex: LogIndex): LogIndex {
     const { raft, snapshots, storage } = this.#node;

@@ -17,7 +17,7 @@ import { setAside } from "../rebuild/set-aside.ts";
 import { unreferencedFiles } from "../recovery/left-overs.ts";
 import { CORRUPT_MARK, END_MARK, STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile, type ServerState } from "../state-file.ts";
-import { recoveryCandidates, type RecoveryCandidate } from "./assembly.ts";
+import { recoveryCandidates, type RecoveryCandidate } from "./recovery-candidate.ts";
 import { provenanceOf, type Provenance } from "./origin.ts";
 
 export interface CopiedFiles extends Provenance {

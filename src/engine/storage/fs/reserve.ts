@@ -1,6 +1,6 @@
 /**
  * A file that holds disk space for the time when the disk is full (rule I8). A write that finds no space shortens it, and is repeated.
- * Its content means nothing, so it is never read. node/upkeep/disk-policy.ts decides its size.
+ * Its content means nothing, so it is never read. node/maintenance/disk-policy.ts decides its size.
  */
 import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";

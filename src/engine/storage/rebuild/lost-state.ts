@@ -1,11 +1,11 @@
 /**
- * Recreates a member's lost state file, and keeps its log. server/lifecycle/steps/roll-call.ts says when that is safe
+ * Recreates a member's lost state file, and keeps its log. server/lifecycle/steps/term-poll.ts says when that is safe
  * (rule P21).
  */
 import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";
-import { recoveryCandidates } from "../copies/assembly.ts";
+import { recoveryCandidates } from "../copies/recovery-candidate.ts";
 import { adoptCandidate } from "../copies/copied-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";

@@ -1,6 +1,6 @@
 /**
  * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (rule G12). That needs no state
- * file and no checkpoint, because the key, the length and the checksum identify a value. Without an intact keys file, see landmarks.ts.
+ * file and no checkpoint, because the key, the length and the checksum identify a value. Without an intact keys file, see anchor-search.ts.
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
@@ -12,7 +12,7 @@ import { decodeLogRecord, END } from "../log/log-record.ts";
 import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
 import { readSourceChunks, localSource, type FileSource } from "./file-source.ts";
 import { keyRecordsOf } from "./key-records.ts";
-import { AnchorSearch } from "./landmarks.ts";
+import { AnchorSearch } from "./anchor-search.ts";
 import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 

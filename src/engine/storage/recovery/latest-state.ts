@@ -5,7 +5,7 @@
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex } from "../../raft/entry.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { recoveryCandidates } from "../copies/assembly.ts";
+import { recoveryCandidates } from "../copies/recovery-candidate.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
 import { withoutAdvice } from "../refusal.ts";

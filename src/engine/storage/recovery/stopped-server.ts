@@ -22,7 +22,7 @@ import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusableFileError } from "../refusal.ts";
 import { listServers, serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
 import { readSurvivingFiles } from "./surviving-files.ts";
-import { applyOffline } from "./lone-replay.ts";
+import { applyOffline } from "./offline-replay.ts";
 import { SpareCopies } from "../rebuild/spare-copies.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";

@@ -5,7 +5,7 @@
 import { expectedError, isCorruptionError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { termsOf } from "../../raft/persistent-state.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { findCompleteCandidate, type RecoveryCandidate } from "../copies/assembly.ts";
+import { findCompleteCandidate, type RecoveryCandidate } from "../copies/recovery-candidate.ts";
 import { findCandidateInCopy, findCopy } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";

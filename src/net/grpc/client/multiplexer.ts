@@ -1,6 +1,6 @@
 /** The client's end of a stream of multiplexed calls (../multiplexing.ts). */
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import { sliceOrCopy } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { SequenceMap } from "../../../base/sequence-map.ts";
 import type { Http2Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";

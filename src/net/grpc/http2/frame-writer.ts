@@ -1,5 +1,5 @@
 import { ByteChain } from "../../../base/byte-chain.ts";
-import { sliceOrCopy } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
 

@@ -1,5 +1,5 @@
 /** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
-import { sliceOrCopy } from "../../../base/part.ts";
+import { sliceOrCopy } from "../../../base/slice-or-copy.ts";
 import { PREFIX_BYTES } from "../message.ts";
 import { encodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";

@@ -22,7 +22,7 @@ import {
   ownLog,
 } from "../model/facts.ts";
 import { parseOrder } from "../model/order.ts";
-import { isInUse, ownPeerState } from "../model/own-presence.ts";
+import { isInUse, ownPeerState } from "../model/own-peer-state.ts";
 import { type Platform, type PlatformView, type PollOptions, peersBetween } from "../model/platform.ts";
 import type { Step } from "../model/step.ts";
 import { confirmLeader } from "../steps/joining.ts";

@@ -20,7 +20,7 @@ import { rankedFilesOf } from "../../../engine/storage/recovery/survivor-ranking
 import type { ServerState } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { type ReplicaState, type PeerState, type SurveyedPeer, minimalReplicaState } from "../model/facts.ts";
 

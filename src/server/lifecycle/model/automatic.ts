@@ -30,8 +30,8 @@ import {
   ownLog,
 } from "./facts.ts";
 import { type ForceOrder, isRefused, orderText, parseOrder } from "./order.ts";
-import { isFromOtherInstallation, isInUse, needsOperator } from "./own-presence.ts";
-import { type DecisionContext, VOID_ORDER_REASON } from "./scene.ts";
+import { isFromOtherInstallation, isInUse, needsOperator } from "./own-peer-state.ts";
+import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
 import { type SurveyedMember, type WaitReason, type Step, waitStep } from "./step.ts";
 import {
   LEADERLESS_MS,

@@ -11,7 +11,7 @@ import {
 } from "./facts.ts";
 import type { AutomaticIntent } from "./intent.ts";
 import { parseOrder } from "./order.ts";
-import { isInUse } from "./own-presence.ts";
+import { isInUse } from "./own-peer-state.ts";
 import { type PeerName, addressNamed, peersBetween } from "./platform.ts";
 
 /** How many names of a peer name pattern are asked if the cluster's size is unknown. */

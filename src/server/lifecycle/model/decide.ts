@@ -20,8 +20,8 @@ import { assert } from "../../../base/assert.ts";
 import { decideAutomatic } from "./automatic.ts";
 import type { Facts, NoFiles, OwnFiles } from "./facts.ts";
 import { decideManual } from "./manual.ts";
-import { isInUse } from "./own-presence.ts";
-import { decisionContextOf } from "./scene.ts";
+import { isInUse } from "./own-peer-state.ts";
+import { decisionContextOf } from "./decision-context.ts";
 import type { Step } from "./step.ts";
 
 export function decide(facts: Facts): Step {

@@ -4,7 +4,7 @@ import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLessComplete, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import { type ReplicaState, type PeerState, replicasAmong } from "./facts.ts";
 import { type RecoveryOrder, firstValidTerm } from "./order.ts";
-import { type DecisionContext, VOID_ORDER_REASON } from "./scene.ts";
+import { type DecisionContext, VOID_ORDER_REASON } from "./decision-context.ts";
 import type { Advice, SurveyedMember, Remedy } from "./step.ts";
 
 /** A cluster counts as leaderless after this time, which is longer than an election. */

@@ -43,7 +43,7 @@ import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { whileHoldingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
-import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import { NoFilesError } from "../../../engine/storage/refusal.ts";
 import { surveyRunningCluster, noFilesAdvice } from "../next-step.ts";

@@ -40,7 +40,7 @@ import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { acceptsOnlyCertificates } from "../../../net/tls.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
-import { hasNoMemberAt } from "../../../net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { decodeUsers, fetchUsers } from "./first-users.ts";
 import { loggedProgress } from "./import-progress.ts";
 import { whileHoldingPort, usesLongIds, type NewServer } from "./new-server.ts";

@@ -1,6 +1,6 @@
 /**
  * Starts a member from a copy of its files (rule P20). It asks all voters what the original may have voted for or
- * acknowledged since (roll-call.ts). If some do not respond, the copy starts with the same risks as a volume snapshot:
+ * acknowledged since (term-poll.ts). If some do not respond, the copy starts with the same risks as a volume snapshot:
  * at once if a running majority has the entries up to its end mark, or else later if its files are consistent. Any
  * other copy keeps asking in rebuilding.ts.
  */
@@ -10,7 +10,7 @@ import { pause } from "../../../base/clock.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
 import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
-import type { RecoveryCandidate } from "../../../engine/storage/copies/assembly.ts";
+import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
 import {
   adoptCandidate,
   findCandidateInCopy,
@@ -26,7 +26,7 @@ import { takeLock } from "../../../engine/storage/server-storage.ts";
 import type { MemberProcess } from "../../options.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { mayNeedLogin } from "./saved-users.ts";
-import { type TermPoll, pollTerms } from "./roll-call.ts";
+import { type TermPoll, pollTerms } from "./term-poll.ts";
 
 /**
  * How long a copy waits for all voters. Copies end at different entries, and if two older ones elected a leader, the

@@ -29,7 +29,7 @@ import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
 import { PEER_AUTH_HINT } from "../../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../../net/probe.ts";
-import { targetClusterStatuses } from "../../../net/meant-cluster.ts";
+import { targetClusterStatuses } from "../../../net/target-cluster.ts";
 import { fetchUsers } from "./first-users.ts";
 import { whileHoldingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../../shared-secret.ts";

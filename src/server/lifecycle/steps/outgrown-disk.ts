@@ -1,7 +1,7 @@
 /** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (rule I9). starting-over.ts does it. */
 import { nextPoll, type Clock } from "../../../base/clock.ts";
-import { bytesToInstall } from "../../../engine/node/upkeep/disk-policy.ts";
-import type { DiskSpace } from "../../../engine/node/upkeep/disk-space.ts";
+import { bytesToInstall } from "../../../engine/node/maintenance/disk-policy.ts";
+import type { DiskSpace } from "../../../engine/node/maintenance/disk-space.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../../net/wire/wire.ts";
 import { MIN_VOTERS } from "../../../health/advice.ts";

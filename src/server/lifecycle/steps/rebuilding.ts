@@ -6,7 +6,7 @@
  *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
  *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
- *   4. Without a leader, replace a lost state file when all voters answer (roll-call.ts).
+ *   4. Without a leader, replace a lost state file when all voters answer (term-poll.ts).
  *
  * A copy of a running member begins each attempt with that term poll (copied-member.ts).
  *
@@ -18,7 +18,7 @@ import { readFileHandler, fetchValuesHandler, remoteSource } from "../../../api/
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import { pause } from "../../../base/clock.ts";
-import { DAMAGED_COPY_SHARE } from "../../../engine/node/upkeep/disk-policy.ts";
+import { DAMAGED_COPY_SHARE } from "../../../engine/node/maintenance/disk-policy.ts";
 import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
 import {
@@ -47,12 +47,12 @@ import { mayNeedLogin } from "./saved-users.ts";
 import { PeerHint } from "../../peer-hint.ts";
 import { removeFile } from "../../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
-import type { RecoveryCandidate } from "../../../engine/storage/copies/assembly.ts";
+import type { RecoveryCandidate } from "../../../engine/storage/copies/recovery-candidate.ts";
 import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copied-member.ts";
 import { damagedAdvice, salvageAdvice } from "../../../health/advice.ts";
 import type { ServerStatus } from "../../../../proto/raft.ts";
-import { pollTerms } from "./roll-call.ts";
+import { pollTerms } from "./term-poll.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */

@@ -8,7 +8,7 @@ import { ROLE_NOT_FOUND, USER_NOT_FOUND, type ModelUsers } from "../../model/use
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
 import { ProtoFields, request } from "./etcd-messages.ts";
-import { checkedWrite } from "./judged-calls.ts";
+import { checkedWrite } from "./checked-calls.ts";
 
 const MAX_PAUSE_US = 400_000;
 /** The probability that a round raises NOSPACE. It is low because the alarm blocks all other clients' puts. */

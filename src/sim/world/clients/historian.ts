@@ -6,7 +6,7 @@ import { hashOfEntries, hashOfKeys } from "../../model/key-hash.ts";
 import type { DirectClient } from "./direct-client.ts";
 import { refusalOf } from "./etcd-call.ts";
 import { headerOf, request } from "./etcd-messages.ts";
-import { checkedOperation, checkedWrite } from "./judged-calls.ts";
+import { checkedOperation, checkedWrite } from "./checked-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
 import { readFeed } from "./feed-reader.ts";
 import { queryHistoryOrSizes } from "./history-calls.ts";

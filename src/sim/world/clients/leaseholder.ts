@@ -9,7 +9,7 @@ import {
   request,
   leaseTtlOf,
 } from "./etcd-messages.ts";
-import { checkedOperation, checkedWrite } from "./judged-calls.ts";
+import { checkedOperation, checkedWrite } from "./checked-calls.ts";
 
 /** The shortest lease TTL in the workload. At a `leaseSpeed` of 1, it is also the least that servers grant. */
 const SHORT_SECONDS = 2;

@@ -1,5 +1,5 @@
 import type { DirectClient } from "./direct-client.ts";
-import { checkedOperation, checkedRead, checkedWrite } from "./judged-calls.ts";
+import { checkedOperation, checkedRead, checkedWrite } from "./checked-calls.ts";
 import { operationRequest } from "./operation-messages.ts";
 import { NO_BOUNDS, RandomOperations } from "./random-operations.ts";
 

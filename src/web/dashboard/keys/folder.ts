@@ -1,7 +1,7 @@
 /** Loads the children of one prefix of the tree, and keeps them up to date. */
 import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import { intersection, isEmptyRange, keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import type { PrefixChild, Size, Sizes, SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
 import { post } from "../api.ts";

@@ -1,6 +1,6 @@
 /** Reads the past of keys from the service History of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
-import { isUnimplemented } from "../../../client-core/meaning.ts";
+import { isUnimplemented } from "../../../client-core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLease, formatMoment } from "../format.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { resolveRevisionTime } from "../../../../src/engine/kv/history/moment.ts";
+import { resolveRevisionTime } from "../../../../src/engine/kv/history/revision-time.ts";
 import { isImpossibleTime } from "../../../../src/engine/kv/history/time-search.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";

@@ -6,7 +6,7 @@ import {
   pinnedFileSystem,
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
-import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-proof.ts";
+import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-verification.ts";
 import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { localSource, readFrom } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { resetFilesForRejoin } from "../../../../src/engine/storage/rebuild/rebuild.ts";

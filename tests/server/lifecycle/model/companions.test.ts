@@ -19,7 +19,7 @@ import {
   UNKNOWN_PEER_STATE,
   isFromOtherInstallation,
   peerStateWhileWaiting,
-} from "../../../../src/server/lifecycle/model/own-presence.ts";
+} from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import { addressNamed, nameInOrder, peerNamed } from "../../../../src/server/lifecycle/model/platform.ts";
 import { type Advice, type WaitReason, waitStep } from "../../../../src/server/lifecycle/model/step.ts";
 import {

@@ -1,6 +1,6 @@
 /** Gathers a member's facts from a state, as src/server/lifecycle/facts/ does from disk and network, and asks `decide`. */
 import type { Configuration } from "../../../../src/engine/raft/configuration.ts";
-import { hasNoMemberAt } from "../../../../src/net/meant-cluster.ts";
+import { hasNoMemberAt } from "../../../../src/net/target-cluster.ts";
 import {
   surveyContacts,
   rememberSurvey,
@@ -26,7 +26,7 @@ import { type Intent, RESUME_ONLY, acceptsClaims } from "../../../../src/server/
 import {
   UNKNOWN_PEER_STATE,
   peerStateWhileWaiting,
-} from "../../../../src/server/lifecycle/model/own-presence.ts";
+} from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import type { Step } from "../../../../src/server/lifecycle/model/step.ts";
 import { LEADERLESS_MS } from "../../../../src/server/lifecycle/model/verdict.ts";
 import { PLATFORM, addressOf, automatic, bootstrapOf, peerName } from "../model/examples.ts";

@@ -7,7 +7,7 @@ import {
 } from "../../../../src/server/lifecycle/model/facts.ts";
 import { judgeForce } from "../../../../src/server/lifecycle/model/force-guard.ts";
 import { NO_CLUSTER, type RecoveryOrder, orderText } from "../../../../src/server/lifecycle/model/order.ts";
-import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-presence.ts";
+import { UNKNOWN_PEER_STATE } from "../../../../src/server/lifecycle/model/own-peer-state.ts";
 import { type Decision, answerOf, ask, holderOf } from "./observer.ts";
 import { addLearner, leadersOf, lists, reconfigure, termOf } from "./raft.ts";
 import { relevantAddresses, relevantRecall } from "./reductions.ts";

@@ -7,7 +7,7 @@ import type { ByteString } from "../../../../base/byte-string.ts";
 import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
-import { hashOf, PositionHints } from "./place-hints.ts";
+import { hashOf, PositionHints } from "./position-hints.ts";
 import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;

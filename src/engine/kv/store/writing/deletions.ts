@@ -9,7 +9,7 @@
 import { NO_LEASE, type Revision } from "../../key-version.ts";
 import type { ChangeNumber } from "../history.ts";
 import type { IndexPosition } from "../index/key-index.ts";
-import type { WritableStore } from "./written-store.ts";
+import type { WritableStore } from "./writable-store.ts";
 import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "../value-segment.ts";
 import { KEY, LENGTH, MOD, SEGMENT, prefetchSink, type VersionId } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";

@@ -2,7 +2,7 @@
 import type { Revision } from "../../key-version.ts";
 import type { KeyDeleter } from "./deletions.ts";
 import { PREVIOUS, KEY, MOD, NO_VERSION, type VersionId } from "../version-table.ts";
-import type { WritableStore } from "./written-store.ts";
+import type { WritableStore } from "./writable-store.ts";
 
 export class Reclaimer {
   readonly #store: WritableStore;

@@ -17,7 +17,7 @@ import {
   KEY_VERSION,
   type VersionId,
 } from "../version-table.ts";
-import type { WritableStore } from "./written-store.ts";
+import type { WritableStore } from "./writable-store.ts";
 import type { Reclaimer } from "./reclaimer.ts";
 
 /** The numbers of a version. `version` is 0 for a deletion. */

@@ -8,7 +8,7 @@ import { askForLeader, contend } from "../contender.ts";
 import { DirectClient } from "../direct-client.ts";
 import { request, type SimEtcdRequest } from "../etcd-messages.ts";
 import { queryHistoryOrSizes } from "../history-calls.ts";
-import { checkedOperation, checkedWrite } from "../judged-calls.ts";
+import { checkedOperation, checkedWrite } from "../checked-calls.ts";
 import { grantWithAutoId, listLeases, renew, timeToLive } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { readSome, writeSome } from "../range-client.ts";

@@ -1,0 +1,53 @@
+/** Schedules archive maintenance: removing expired objects and merging small ones. */
+import type { Logger } from "../../base/observability/logger.ts";
+import type { HistoryName } from "../archive/layout.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
+import { ArchiveMaintenance } from "../maintenance/archive-maintenance.ts";
+import type { LogQueue } from "./log-queue.ts";
+import { FailureLog } from "./failure-log.ts";
+import type { ConditionVariable } from "./condition.ts";
+import { checkObjectAncestry } from "../archive/ancestry.ts";
+import type { LogReader } from "./log-reader.ts";
+
+const PAUSE_MS = 120_000;
+
+export interface ArchiveMaintenanceParts {
+  readonly store: ObjectStore;
+  readonly log: Logger;
+  /** Returns the time of day, which may be wrong. */
+  readonly wallMs: () => number;
+  /** The period that stays restorable. */
+  readonly keepMs: number;
+}
+
+/** Runs maintenance until the backup ends. Calls `onFault` after a round that found a new damaged or unreadable object. */
+export async function runArchiveMaintenance(
+  { store, keepMs, log, wallMs }: ArchiveMaintenanceParts,
+  { clusterId, branch }: HistoryName,
+  condition: ConditionVariable,
+  { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
+  onFault: () => void,
+): Promise<void> {
+  const maintenance = new ArchiveMaintenance({
+    store,
+    keepMs,
+    log,
+    isForeign: (object) => checkObjectAncestry(object, reader.lineage) === "foreign",
+    clock: { wallMs, steadyMs: () => condition.clock.nowMs() },
+  });
+  const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
+  const pauseMs = Math.min(PAUSE_MS, keepMs / 4);
+  for (;;) {
+    await condition.pause(pauseMs);
+    const { uploadedBytes } = queue;
+    // Merge only after a new write, so that an idle cluster causes no merge uploads.
+    const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
+    if (condition.hasEnded()) return;
+    const { faults } = maintenance;
+    await maintenance.run(clusterId, merges, branch).then(
+      () => failures.succeeded(),
+      (error: unknown) => failures.failed(error),
+    );
+    if (maintenance.faults > faults) onFault();
+  }
+}

@@ -1,0 +1,116 @@
+/** Schedules the agent's test restores (archive/test-restore.ts), and keeps the last result. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { ConditionVariable } from "./condition.ts";
+
+/** After a successful test restore, the agent pauses for this multiple of its duration, even if new bases are stored. */
+const PAUSE_FACTOR = 10;
+const FIRST_RETRY_MS = 1000;
+const LAST_RETRY_MS = 60_000;
+/** A test restore is reported as overdue when it is this late, not counting the pause after the previous one. */
+const OVERDUE_MS = 1_800_000;
+
+export interface TestRestoreParts {
+  /** Runs a test restore from a base snapshot. Resolves to the damage found, or null. */
+  readonly prove: (baseName: string) => Promise<string | null>;
+  readonly proveEveryMs: number;
+  readonly log: Logger;
+}
+
+/** The archive under test. */
+interface TestedArchive {
+  /** Resolves to the name of the newest base, when the archive has a recent hash; to null if the agent ends. */
+  prepare(): Promise<string | null>;
+  replaceBase(): void;
+}
+
+export class RestoreTester {
+  /** The damage that the last test restore found, or null. */
+  damage: string | null = null;
+  /** When the last successful test restore began. */
+  provenMs: number | null = null;
+  readonly #parts: TestRestoreParts;
+  readonly #condition: ConditionVariable;
+  /** Why the last test restore could not run. */
+  #runError: string | null = null;
+  #isDue = false;
+  /** When an object was last seen to be altered or unreadable. */
+  #suspectedMs = -Infinity;
+  #failures = 0;
+  #restMs = 0;
+
+  constructor(parts: TestRestoreParts, condition: ConditionVariable) {
+    this.#parts = parts;
+    this.#condition = condition;
+  }
+
+  get hasVerdict(): boolean {
+    return (this.provenMs ?? this.damage ?? this.#runError) !== null;
+  }
+
+  /** The current problem, as text that completes "The archive …"; null if the last test restore passed and still holds. */
+  get fault(): string | null {
+    if (this.damage !== null) return `cannot be restored: ${this.damage}`;
+    if (this.#runError !== null) return `could not be proven: ${this.#runError}`;
+    if (this.isSuspect)
+      return "has objects that were lost or altered, or do not open, and is not proven again yet";
+    if (this.provenMs === null) return "is not proven yet";
+    return this.#condition.clock.nowMs() >
+      this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
+      ? "is overdue for a proof"
+      : null;
+  }
+
+  get isSuspect(): boolean {
+    return this.#suspectedMs > (this.provenMs ?? -Infinity);
+  }
+
+  /** Invalidates the last test restore, and requests another at once. */
+  invalidate(): void {
+    this.#suspectedMs = this.#condition.clock.nowMs();
+    this.request();
+  }
+
+  request(): void {
+    this.#isDue = true;
+    this.#condition.notifyAll();
+  }
+
+  /** Runs test restores until the backup ends. */
+  async run(subject: TestedArchive): Promise<void> {
+    const condition = this.#condition;
+    for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
+      this.#isDue = false;
+      const startMs = condition.clock.nowMs();
+      await this.#testRestore(base, startMs);
+      this.#failures = this.provenMs === startMs ? 0 : this.#failures + 1;
+      // Replace the base after 1, 2, 4, … failures, because a new base may not help, as when read permission is
+      // missing.
+      if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
+      condition.notifyAll();
+      const { proveEveryMs } = this.#parts;
+      this.#restMs = PAUSE_FACTOR * (condition.clock.nowMs() - startMs);
+      const restMs = Math.min(proveEveryMs, this.#restMs);
+      if (this.#failures === 0) await condition.until(() => this.isSuspect, restMs);
+      const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
+      await condition.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
+    }
+  }
+
+  async #testRestore(base: string, startMs: number): Promise<void> {
+    const { prove, log } = this.#parts;
+    const before = this.fault;
+    try {
+      const damage = await prove(base);
+      if (this.damage === null && damage !== null) this.#failures = 0;
+      [this.damage, this.#runError] = [damage, null];
+      if (damage === null) this.provenMs = startMs;
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      this.#runError = error.message;
+    }
+    if (this.#condition.hasEnded()) return;
+    if (this.fault === null) log.info("the archive is proven", { base });
+    else if (this.fault !== before) log.error("the proof has failed", { why: `the archive ${this.fault}` });
+  }
+}

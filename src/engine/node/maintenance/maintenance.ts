@@ -1,0 +1,92 @@
+/** The background work of a node on its files: snapshots, freeing space, the disk reserve, scrubbing and repair. */
+import type { RaftStatus } from "../../raft/raft.ts";
+import type { LogFeed } from "../feed/log-feed.ts";
+import { type LinearizableReads, requireReady } from "../linearizable-reads.ts";
+import type { Messenger } from "../messenger.ts";
+import type { NodeContext } from "../node-parts.ts";
+import { ScrubScheduler } from "../repair/scrub-scheduler.ts";
+import { ValueRepair } from "../repair/value-repair.ts";
+import { SnapshotReceiver } from "../snapshots/snapshot-receiver.ts";
+import { SnapshotTaker } from "../snapshots/snapshot-taker.ts";
+import { FileRetention } from "./file-retention.ts";
+import { ReserveKeeper } from "./reserve-keeper.ts";
+import { StoreMaintenance } from "./store-maintenance.ts";
+import type { SnapshotInfo, SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
+
+export class Maintenance {
+  readonly snapshotReceiver: SnapshotReceiver;
+  readonly snapshotTaker: SnapshotTaker;
+  readonly storeMaintenance: StoreMaintenance;
+  readonly #scrubs: ScrubScheduler;
+  readonly valueRepair: ValueRepair;
+  readonly #reserveKeeper: ReserveKeeper | null;
+  readonly #retention: FileRetention | null;
+  readonly #context: NodeContext;
+  readonly #reads: LinearizableReads;
+
+  constructor(context: NodeContext, messenger: Messenger, feed: LogFeed, reads: LinearizableReads) {
+    this.#context = context;
+    this.#reads = reads;
+    this.#reserveKeeper = context.reserve === undefined ? null : new ReserveKeeper(context, context.reserve);
+    this.snapshotReceiver = new SnapshotReceiver(context, (request) => messenger.ask(request));
+    this.snapshotTaker = new SnapshotTaker(context, feed);
+    const { replacedFiles } = context.storage;
+    this.#retention =
+      replacedFiles === undefined ? null : new FileRetention(context, replacedFiles, feed.archive);
+    this.storeMaintenance = new StoreMaintenance(context);
+    this.#scrubs = new ScrubScheduler(context);
+    this.valueRepair = new ValueRepair(context);
+    context.machine.onReplacing = () => {
+      this.snapshotTaker.replacingStore();
+      this.storeMaintenance.retire();
+    };
+  }
+
+  /**
+   * Takes a snapshot now. Resolves when it is in use. It covers everything that this server had applied before the call;
+   * on the leader, everything that was acknowledged anywhere. Rejects with RaftKvError "notLeader" when the leadership is
+   * lost before that can be confirmed, and with "unavailable", "diskFull" or "overloaded".
+   */
+  async takeSnapshot(): Promise<SnapshotInfo> {
+    if (this.#context.raft.status().role === "leader") requireReady(await this.#reads.read());
+    await this.valueRepair.untilRepaired();
+    return this.snapshotTaker.takeNow();
+  }
+
+  /** Opens the snapshot in use; null if there is none. Close it before the node stops. */
+  openSnapshot(): Promise<SnapshotSource | null> {
+    return this.#context.storage.openSnapshot();
+  }
+
+  start(): void {
+    this.#scrubs.start();
+  }
+
+  tick(): void {
+    this.#reserveKeeper?.tick();
+  }
+
+  beforeTurn(): void {
+    this.storeMaintenance.update(this.snapshotTaker.owesCheckpoint);
+  }
+
+  afterTurn(status: RaftStatus): void {
+    this.#scrubs.update();
+    this.#reserveKeeper?.update();
+    this.#retention?.update();
+    this.snapshotTaker.update(status);
+    this.snapshotReceiver.update();
+    this.valueRepair.update();
+  }
+
+  async stop(): Promise<void> {
+    await Promise.all([
+      this.storeMaintenance.stop(),
+      this.#scrubs.stop(),
+      this.#reserveKeeper?.stop(),
+      this.#retention?.stop(),
+      this.snapshotTaker.stop(),
+      this.snapshotReceiver.stop(),
+    ]);
+  }
+}

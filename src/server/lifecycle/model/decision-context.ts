@@ -1,0 +1,146 @@
+/**
+ * Derives the context for an --auto-join decision from the facts: the target cluster, its members, and the valid
+ * recovery order.
+ */
+import { defined } from "../../../base/assert.ts";
+import { type SeenCluster, clustersAmong } from "./clusters.ts";
+import {
+  type Facts,
+  type NoFiles,
+  type OwnFiles,
+  type PeerSurvey,
+  type SurveyedPeer,
+  replicasAmong,
+} from "./facts.ts";
+import type { AutomaticIntent } from "./intent.ts";
+import { NO_CLUSTER, ORDER_SYNTAX, type RecoveryOrder, isRefused, parseOrder } from "./order.ts";
+import { isInUse, ownPeerState } from "./own-peer-state.ts";
+import { addressNamed, nameInOrder } from "./platform.ts";
+import type { SurveyedMember } from "./step.ts";
+
+export const VOID_ORDER_REASON = "it is void, because the cluster has been able to go on since. Remove it";
+
+export interface DecisionContext extends Facts {
+  readonly intent: AutomaticIntent;
+  readonly local: NoFiles | OwnFiles;
+  readonly survey: PeerSurvey;
+  /** The clusters that respond and have not been replaced. */
+  readonly clusters: readonly SeenCluster[];
+  readonly replaced: readonly string[];
+  /** The cluster that this member belongs to, or would join; NO_CLUSTER if none is known. */
+  readonly clusterId: string;
+  /** The target cluster's actual and desired members, sorted by name. */
+  readonly members: readonly SurveyedMember[];
+  readonly self: SurveyedMember;
+  /** Without a platform, the members whose addresses another cluster with a leader has, as after a restore that this member has missed. */
+  readonly inOtherCluster: readonly SurveyedMember[];
+  /** The recovery order's text, valid or not; "" if there is none. */
+  readonly given: string;
+  /** The parsed recovery order; null if there is none, or it is invalid for this cluster. */
+  readonly order: RecoveryOrder | null;
+  /** Why the recovery order is invalid; otherwise "". */
+  readonly whyInvalid: string;
+  /** The last recovery order that was invalidated; "" if there is none. */
+  readonly refused: string;
+}
+
+export function decisionContextOf(
+  intent: AutomaticIntent,
+  local: NoFiles | OwnFiles,
+  survey: PeerSurvey,
+  facts: Facts,
+): DecisionContext {
+  const view = survey.view ?? facts.recalled.view;
+  const seen = clustersAmong(survey.peers);
+  const replaced = [
+    ...(survey.view?.record?.replaced ?? []),
+    ...seen.flatMap(({ formerClusters }) => formerClusters),
+    ...(local.kind === "files" && local.standing === "replaced" ? [local.clusterId] : []),
+  ];
+  const clusters = seen.filter((cluster) => !replaced.includes(cluster.clusterId));
+  const given = view?.order || intent.order;
+  const parsed = parseOrder(given);
+  const base = { ...facts, intent, local, survey, clusters, replaced, given };
+  const clusterId = view?.record?.clusterId ?? targetClusterId(base, parsed);
+  const refused = view?.record?.refused ?? local.refusedOrder;
+  const whyInvalid = given === "" ? "" : whyOrderInvalid(parsed, clusterId, refused);
+  const order = whyInvalid === "" ? parsed : null;
+  const members = collectMembers(base, clusterId, order);
+  const self = defined(
+    members.find(({ address }) => address === intent.self.address),
+    "a member counts itself",
+  );
+  const others = clusters.filter((other) => other.clusterId !== clusterId && other.leader !== null);
+  const taken = intent.platform === null ? others.flatMap((other) => other.members) : [];
+  const inOtherCluster = members.filter(
+    ({ kind, address }) => kind === "stranger" && taken.some((member) => member.address === address),
+  );
+  return { ...base, clusterId, members, self, inOtherCluster, order, whyInvalid, refused };
+}
+
+type PartialContext = Pick<DecisionContext, "intent" | "local" | "survey" | "recalled" | "clusters">;
+
+/** Returns the cluster that this member most likely belongs to, for use when there is no cluster record. */
+function targetClusterId(
+  { intent, local, clusters, recalled }: PartialContext,
+  order: RecoveryOrder | null,
+): string {
+  if (local.kind === "files" && local.standing === "pending") return local.replaces ?? NO_CLUSTER;
+  if (local.kind === "files" && isInUse(local) && local.clusterId !== "") return local.clusterId;
+  if (clusters[0] !== undefined) return clusters[0].clusterId;
+  if (local.kind === "files") return local.clusterId || NO_CLUSTER;
+  if (intent.platform !== null) return NO_CLUSTER;
+  return (recalled.cluster ?? order ?? local.earlier)?.clusterId ?? NO_CLUSTER;
+}
+
+function whyOrderInvalid(order: RecoveryOrder | null, clusterId: string, refused: string): string {
+  if (order === null) return `it must be ${ORDER_SYNTAX}`;
+  if (order.clusterId !== clusterId)
+    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now. Remove it`;
+  return isRefused(order, refused) ? VOID_ORDER_REASON : "";
+}
+
+/**
+ * Returns this member, the desired members, all peers with files, and all members that those list. Unreachable guessed
+ * addresses are left out.
+ */
+function collectMembers(
+  base: PartialContext,
+  clusterId: string,
+  order: RecoveryOrder | null,
+): readonly SurveyedMember[] {
+  const { intent, local, survey, recalled } = base;
+  const own = { ...ownPeerState(intent, local, survey.view), address: intent.self.address };
+  const found = [own, ...survey.peers.map((peer) => asMemberOf(clusterId, peer))];
+  const holders = replicasAmong(found);
+  const ownId = own.kind === "holder" ? own.id : null;
+  const listed = holders.flatMap(({ members }) => members.filter(({ id }) => id !== ownId));
+  const withFiles = found.filter(
+    ({ kind }) => kind === "holder" || kind === "starting" || kind === "stopped",
+  );
+  const addresses = new Set([own, ...survey.wanted, ...withFiles, ...listed].map(({ address }) => address));
+  if (holders.length === 0 && intent.platform === null) {
+    const survivor = order?.kind === "force" ? addressNamed(intent, survey.wanted, order.survivor) : null;
+    const known = [
+      ...(recalled.cluster?.addresses ?? []),
+      ...(local.kind === "files" ? (local.contacts ?? []) : []),
+    ];
+    for (const address of survivor === null ? known : [...known, survivor]) addresses.add(address);
+  }
+  return Array.from(addresses, (address): SurveyedMember => ({
+    ...(found.find((peer) => peer.address === address) ?? { kind: "silent", address }),
+    name: nameInOrder(intent, survey.wanted, address),
+    ordinal: intent.peers.ordinalOf(address),
+  })).toSorted((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/**
+ * Turns a peer into a "stranger" if it belongs to another cluster or was reached through stale DNS. It then says
+ * nothing about the member at that address.
+ */
+function asMemberOf(clusterId: string, peer: SurveyedPeer): SurveyedPeer {
+  if (peer.kind !== "holder") return peer;
+  const { address } = peer;
+  const listedAt = peer.members.find(({ id }) => id === peer.id)?.address ?? address;
+  return peer.clusterId === clusterId && listedAt === address ? peer : { kind: "stranger", address };
+}

@@ -1,0 +1,152 @@
+/** The agent's periodic tasks: copying leases and users, tracking the source's members and fence, and comparing keys. */
+import { isCompacted } from "../client-core/classify.ts";
+import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
+import { KeyspaceComparison } from "./comparison.ts";
+import { corruptAlarmIds, fenceIdOf } from "./rpc/fence.ts";
+import { reconcileLeases, expireCachedTtls, sourceLeases, standbyLeases } from "./leases.ts";
+import { advertisedAddresses } from "./members.ts";
+import { isTakingOver } from "./phase.ts";
+import type { FollowSession } from "./session.ts";
+import { readLimits } from "./source.ts";
+import { leaveTakeover } from "./users.ts";
+
+const LEASES_POLL_MS = 1000;
+/** Up to this many leases, all TTLs are fetched again in every round. */
+const FEW_LEASES = 100;
+const FENCE_POLL_MS = 250;
+const USERS_POLL_MS = 2000;
+/** A task rests this many times as long as it has worked. */
+const REST_FACTOR = 10;
+/** A comparison may start this late, or stall for this long, before it is reported as overdue. */
+const COMPARE_SLACK_MS = 60_000;
+
+/**
+ * Runs `work` periodically until the session ends. `isThorough` is true in the first round, and then at most once per
+ * `compareEveryMs`.
+ */
+async function repeat(
+  session: FollowSession,
+  everyMs: number,
+  work: (isThorough: boolean) => Promise<void>,
+): Promise<void> {
+  const { clock, compareEveryMs } = session.parts;
+  for (let [thoroughMs, formerMs] = [-Infinity, 0]; ;) {
+    const startMs = clock.nowMs();
+    const isThorough = startMs >= thoroughMs;
+    await work(isThorough);
+    const tookMs = clock.nowMs() - startMs;
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, REST_FACTOR * tookMs);
+    // The pause follows the faster of the last two rounds, because one slow round may only have waited for an election.
+    await session.pause(Math.max(everyMs, REST_FACTOR * Math.min(tookMs, formerMs)));
+    formerMs = tookMs;
+  }
+}
+
+export async function pollLeases(session: FollowSession): Promise<void> {
+  const { source, claim, parts } = session;
+  let known = await standbyLeases(claim);
+  for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
+  let formerMs = claim.timeMs;
+  let isLogged = false;
+  return repeat(session, LEASES_POLL_MS, async () => {
+    // Cached TTLs must expire, because a client can grant the same lease id again with another TTL.
+    const { timeMs } = claim;
+    if (known.size <= FEW_LEASES) known.clear();
+    else expireCachedTtls(known, formerMs, timeMs, parts.compareEveryMs);
+    formerMs = timeMs;
+    known = await sourceLeases(source, known);
+    if (known.size > FEW_LEASES && !isLogged) {
+      isLogged = true;
+      parts.log.info(
+        `the source has more than ${FEW_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
+        { leases: known.size },
+      );
+    }
+    await reconcileLeases(source, claim, known);
+  });
+}
+
+export function pollUsers(session: FollowSession): Promise<void> {
+  return repeat(session, USERS_POLL_MS, (isThorough) => session.copyUsers(isThorough ? "thorough" : "quick"));
+}
+
+/**
+ * Keeps the addresses of the source's members up to date. --source-is-lost must probe all members, and SOURCE may name
+ * only some.
+ */
+export function pollSourceMembers(session: FollowSession): Promise<void> {
+  const { source, claim } = session;
+  return repeat(session, USERS_POLL_MS, async () => {
+    claim.updateNotes({ source: { advertised: await advertisedAddresses(source) } });
+    if (source.isRaftKv) await readLimits(session.parts.source, source);
+  });
+}
+
+/** Ends an interrupted takeover whose fence somebody has lifted. */
+export function pollFence(session: FollowSession): Promise<void> {
+  const { source, claim } = session;
+  return repeat(session, FENCE_POLL_MS, async () => {
+    if (
+      !isTakingOver(claim.phase) ||
+      (await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId))
+    )
+      return;
+    await leaveTakeover(session);
+  });
+}
+
+export async function comparePeriodically(session: FollowSession): Promise<void> {
+  const { claim, parts } = session;
+  const { compareEveryMs } = parts;
+  let waitMs = Math.min(compareEveryMs, claim.notes.comparison.equalMs + compareEveryMs - claim.timeMs);
+  for (; ; waitMs = compareEveryMs) {
+    if (waitMs > 0)
+      claim.updateNotes({ comparison: { deadlineMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) } });
+    await session.pause(Math.max(0, waitMs));
+    await compareAllKeys(session);
+  }
+}
+
+/**
+ * Compares all keys, and stores the result in the standby. If the revision is compacted meanwhile, the remaining keys
+ * are compared at a later one.
+ */
+export async function compareAllKeys(session: FollowSession): Promise<void> {
+  const { claim, source } = session;
+  const { clock, log } = session.parts;
+  const comparison = new KeyspaceComparison(source, claim.standby);
+  const [equalMs, startMs] = [claim.timeMs, clock.nowMs()];
+  let { revision } = claim.state;
+  while (!comparison.isOver) {
+    try {
+      await comparison.advance(revision);
+      // Only this attempt's running time extends the deadline, so a comparison that keeps restarting becomes overdue.
+      const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
+      const last = claim.notes.comparison;
+      const dueMs = last.equalMs === 0 ? equalMs : last.equalMs + session.parts.compareEveryMs;
+      claim.updateNotes({
+        comparison: { deadlineMs: Math.max(last.deadlineMs, Math.ceil(dueMs) + 2 * allowedMs) },
+      });
+    } catch (error) {
+      if (!isCompacted(error)) throw error;
+      await session.waitForRevision(revision + 1);
+      ({ revision } = claim.state);
+    }
+  }
+  const key = comparison.differentKey;
+  if (key !== null) {
+    log.error("the standby differs from the source", {
+      revision,
+      key: key.toString(),
+      member: source.address,
+    });
+    return claim.save({ comparison: { differentRevision: revision, differentMember: source.address } });
+  }
+  const isFirst = claim.notes.comparison.equalMs === 0;
+  log[isFirst ? "info" : "debug"]("the standby equals the source", { revision });
+  // Only the member that differed can clear a recorded difference: equality with another member says nothing about it.
+  const isResolved = claim.notes.comparison.differentMember === source.address;
+  await claim.save({
+    comparison: { equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) },
+  });
+}

@@ -1,0 +1,132 @@
+import { expect, test } from "bun:test";
+import { parseConfig } from "../../../../src/base/config/config.ts";
+import type { Command } from "../../../../src/engine/kv/commands/command.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { Capacity } from "../../../../src/engine/node/maintenance/capacity.ts";
+import type { Clock } from "../../../../src/base/clock.ts";
+import type { Node } from "../../../../src/engine/node/node.ts";
+import { Compactor } from "../../../../src/engine/node/maintenance/compactor.ts";
+import { tidy } from "../../kv/stores.ts";
+
+const [MIB, GIB] = [2 ** 20, 2 ** 30];
+const IDS = { request: null, routed: null };
+const RAISE: Command = { kind: "clusterInfo", change: { kind: "version", version: 2 }, ...IDS };
+const put = (key: string, value: string = ""): Command => ({ kind: "put", key, value, ...IDS });
+
+function member(settings: string) {
+  const machine = new KvStateMachine();
+  const config = parseConfig(settings, "config.ini");
+  const apply = async (command: Command): Promise<unknown> =>
+    machine.apply(machine.appliedIndex + 1, command);
+  const freeCompacted = async (): Promise<void> => tidy(machine.store);
+  const capacity = new Capacity(0, machine, config, { propose: apply, freeCompacted });
+  return { machine, apply, capacity, compactor: new Compactor(machine, config, capacity) };
+}
+
+test("the default history grows at cluster version 2, and shrinks for a small disk", () => {
+  const { capacity, compactor, apply } = member("");
+  expect([compactor.revisions, compactor.bytes]).toEqual([1_000_000, 256 * MIB]);
+  void apply(RAISE);
+  expect([compactor.revisions, compactor.bytes]).toEqual([2_000_000, 8 * GIB]);
+  capacity.measured({ memoryBytes: 4 * GIB + 256 * MIB, freeDiskBytes: GIB });
+  expect([compactor.bytes, capacity.quotaBytes, capacity.maxIndexBytes]).toEqual([GIB / 2, GIB, 2 * GIB]);
+});
+
+test("a retention takes the place of the limits of the history", () => {
+  const { compactor, apply } = member("[History]\nauto_compaction_retention = 72");
+  void apply(RAISE);
+  // Only the largest index that a member can have is left.
+  expect([compactor.revisions > 3e9, compactor.bytes]).toEqual([true, Infinity]);
+});
+
+test("dead records count against the disk, but not against a quota", () => {
+  const counted = ["", "[Limits]\nquota_backend_bytes = 100000"].map((settings) => {
+    const { machine, capacity, apply } = member(settings);
+    for (const command of [put("a", "x".repeat(10_000)), put("a"), put("b", "x".repeat(40_000))])
+      void apply(command);
+    void apply({ kind: "compact", revision: machine.revision, ...IDS });
+    tidy(machine.store);
+    return Math.floor(capacity.countedBytes / 10_000);
+  });
+  expect(counted).toEqual([5, 4]);
+});
+
+test("a write beyond the quota raises NOSPACE, and the state machine refuses it", async () => {
+  const { capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
+  const large = put("a", "x".repeat(600));
+  expect(capacity.shortageFor(large)).toBeNull();
+  await apply(large);
+  expect([
+    capacity.shortageFor(large),
+    capacity.shortageFor({ kind: "compact", revision: 2, ...IDS }),
+  ]).toEqual(["quota", null]);
+  expect(await capacity.refusalOf(large)).toBeNull();
+  expect(await apply(large)).toEqual({ kind: "refused", why: "noSpace" });
+});
+
+test("I7: compacted versions do not count against the quota, although they are not freed yet", async () => {
+  const { machine, capacity, apply } = member("[Limits]\nquota_backend_bytes = 1000");
+  const large = put("a", "x".repeat(400));
+  for (const command of [large, large, { kind: "compact", revision: 3, ...IDS } as const])
+    await apply(command);
+  expect([capacity.shortageFor(large), capacity.usedShare]).toEqual(["quota", 0.89]);
+  expect(await capacity.refusalOf(large)).toBeNull();
+  expect(machine.clusterInfo.alarms).toEqual([]);
+});
+
+test("I7: new keys are refused before their references run out, however much memory there is", async () => {
+  const { machine, capacity, apply } = member("");
+  const { keys } = machine.store;
+  for (const letter of "abc") await apply(put(letter.repeat(20_000)));
+  await apply(put("short"));
+  expect([keys.bufferCount, capacity.maxIndexBytes]).toEqual([5, 256 * GIB]);
+  Object.defineProperty(keys, "bufferCount", { value: 2 ** 19 - 2 ** 16 });
+  expect(await capacity.refusalOf(put("new"))).toEqual({
+    message: expect.stringMatching(/^no new keys: .* 458752 buffers/),
+  });
+  expect(await capacity.refusalOf(put("short"))).toBeNull();
+});
+
+test("D1: before the index is full the history must shrink; then only new keys are refused", () => {
+  const { machine, capacity, compactor, apply } = member("[Limits]\nmax_index_bytes = 1000000");
+  let count = 0;
+  while (machine.store.memoryBytes < 950_000) void apply(put(`k${count++}`));
+  expect(compactor.revisions).toBeLessThan(machine.store.history.length);
+  expect(capacity.shortageFor(put("new"))).toBeNull();
+  while (machine.store.memoryBytes < 1_000_000) void apply(put(`k${count++}`));
+  expect([put("new"), put("k0")].map((command) => capacity.shortageFor(command))).toEqual(["memory", null]);
+
+  const operation = { kind: "delete", range: { start: "", end: null }, wantsFormer: false } as const;
+  void apply({ kind: "operation", operation, ...IDS });
+  void apply({ kind: "compact", revision: machine.revision, ...IDS });
+  while (machine.store.reclaimer.reclaimStep(false) !== null);
+  expect(capacity.shortageFor(put("new"))).toBeNull();
+});
+
+test.each([
+  ["periodic", "1h", 3600],
+  ["periodic", "2", 7200],
+  ["periodic", "1.5m30s", 120],
+  ["revision", "100", 100],
+])("the mode %s with the retention %s keeps %d revisions of one a second", (mode, retention, kept) => {
+  const settings = `[History]\nauto_compaction_mode = ${mode}\nauto_compaction_retention = ${retention}`;
+  const { machine, compactor, apply } = member(settings);
+  let nowMs = 0;
+  let timer = { atMs: Infinity, action: (): void => {} };
+  const clock: Clock = {
+    nowMs: () => nowMs,
+    setTimer: (delayMs, action) => ((timer = { atMs: nowMs + delayMs, action }), { cancel: () => {} }),
+    defer: () => {},
+  };
+  const node = { status: () => ({ role: "leader" }), execute: apply, observe: () => {} } as unknown as Node;
+  compactor.start(node, clock);
+  const lengths: number[] = [];
+  while (nowMs < 3 * kept * 1000) {
+    nowMs += 1000;
+    void apply(put("a"));
+    if (nowMs >= timer.atMs) timer.action();
+    if (nowMs > kept * 1000) lengths.push(machine.revision - machine.store.compactedRevision);
+  }
+  expect(Math.min(...lengths)).toBe(kept);
+  expect(Math.max(...lengths)).toBeLessThanOrEqual(1.1 * kept);
+});

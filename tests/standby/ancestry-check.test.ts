@@ -1,0 +1,54 @@
+import { expect } from "bun:test";
+import { checkSnapshotAncestry } from "../../src/standby/ancestry-check.ts";
+import { SourceSnapshot } from "../../src/standby/snapshot.ts";
+import { longTest } from "../long-test.ts";
+import { after, ask, puts, type History } from "./histories.ts";
+
+/** More keys than are sampled, in three revisions. */
+const MANY = ["k", "l", "m"].map((prefix) => puts(prefix, 100).replaceAll(" ", ",")).join(" ");
+const QUEUE = "a=1 -a b=1 -b c=1";
+
+longTest.each<[string, boolean, History]>([
+  ["has kept a key", true, { common: "a=1 b=1", later: "-b c=1" }],
+  ["has overwritten its only key in each revision", true, { common: "a=1", later: "a=2 a=3" }],
+  ["has created a key again", true, { common: "a=1 b=1", later: "-b b=1" }],
+  ["has many keys", true, { common: MANY, later: "k1=2 -m99" }],
+  ["keeps no key for long", true, { common: QUEUE, later: "-c d=1" }],
+  ["never had a key at the standby's revision", true, { common: "a=1 -a", later: "b=1 -b" }],
+  ["has no key left", false, { common: "", lost: QUEUE, later: "x=1 -x x=1 -x x=1 -x" }],
+  ["has none of the old keys", false, { common: "", lost: "a=1 b=1", later: "x=1 -x y=1" }],
+  ["has another key in place of a lost one", false, { common: "a=1", lost: "b=1", later: "c=1 c=2" }],
+  ["has another value at the same revision", false, { common: "a=1", lost: "b=1", later: "b=2 c=1" }],
+  ["has lost an update", false, { common: "a=1", lost: "a=2", later: "x=1 -x" }],
+  ["has lost an update of its oldest key", false, { common: `a=1 ${MANY}`, lost: "a=2", later: "x=1 -x" }],
+  [
+    "has lost an update before many heartbeats",
+    false,
+    { common: `a=1 ${MANY}`, lost: `a=2${" h=1 -h".repeat(33)}`, later: "h=1 -h ".repeat(35) },
+  ],
+  ["has lost a deletion", false, { common: "a=1 b=1", lost: "-b", later: "x=1 -x" }],
+  ["has too few versions of a key", false, { common: "a=1", lost: "a=2", later: "x=1 -x a=3" }],
+  ["has too many versions of a key", false, { common: "a=1", lost: "b=1", later: "a=2 a=3" }],
+])("Y4: a compacted source that %s fits the standby: %p", (_, expected, history) =>
+  after({ ...history, later: `${history.later} compact` }, async (pair) => {
+    const answer = await ask(pair, async (connected) => {
+      await using snapshot = await SourceSnapshot.download(connected);
+      return (await checkSnapshotAncestry(snapshot, connected.claim)) !== "other";
+    });
+    expect(answer).toBe(expected);
+  }),
+);
+
+longTest.each<[string, number, History]>([
+  ["has lost it", 1, { common: "a=1 b=1", lost: "c=1", later: "a=2 b=2 a=3 b=3" }],
+  ["has deleted it, without an election", 2, { common: "a=1 b=1 c=1", later: "-c a=2 b=2" }],
+])("Y4: the standby's newest key is gone from a compacted source that %s: %d loads", (_, loads, history) =>
+  after({ ...history, later: `${history.later} compact` }, async (pair) => {
+    pair.startAgent();
+    await pair.source.requireEventually(
+      "a verdict",
+      () => pair.witness.loads > 1 || pair.witness.notes?.hasParted === true,
+    );
+    expect(pair.witness.loads).toBe(loads);
+  }),
+);
