@@ -14,7 +14,7 @@
  */
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { sharedIndex, hasForeignObjects } from "../archive/ancestry.ts";
+import { hasForeignObjects, latestRelatedSpan } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
 import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
@@ -279,12 +279,7 @@ export class ClusterBackup {
     const continuation = await findContinuation(histories, member, sources, this.#divergedFolders);
     const { history, origins, followsLoad } = continuation;
     const span = history.spans.at(-1);
-    const base = (
-      span ??
-      histories
-        .findLast((each) => each.clusterId === clusterId || sharedIndex(each, member) > 0)
-        ?.spans.at(-1)
-    )?.bases.at(-1);
+    const base = (span ?? latestRelatedSpan(histories, clusterId, member))?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
     const stamp = { ...noteFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
     for (const origin of origins) await writeNote(store, { ...origin, ...stamp });
@@ -484,8 +479,7 @@ export class ClusterBackup {
     };
     const { source, servedMs } = this.#reader;
     if (source === null) return;
-    // If the source is silent, report to all members: after a loss of quorum, survivors compare their logs with the
-    // archive.
+    // If the source is silent, report to all members: after a loss of quorum, they compare their logs with the archive.
     const isUnserved = report.isUnsure && clock.nowMs() > servedMs + SILENCE_MS;
     await sendReport(report, source, isUnserved ? this.#parts.sources.all : []);
   }

@@ -47,3 +47,15 @@ export function sharedIndex(
     return Math.max(shared, Math.min(each.index, end));
   }, 0);
 }
+
+/** Returns the last restorable range of the newest history that has this cluster id, or shares entries with the lineage. */
+export function latestRelatedSpan(
+  histories: readonly HistoryCatalogue[],
+  clusterId: string,
+  lineage: AppliedLineage,
+): HistoryCatalogue["spans"][number] | undefined {
+  const history = histories.findLast(
+    (each) => each.clusterId === clusterId || sharedIndex(each, lineage) > 0,
+  );
+  return history?.spans.at(-1);
+}

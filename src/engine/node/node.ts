@@ -31,6 +31,7 @@ import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
+import { notifyChanged, notifyReconfigured } from "./notifications.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 import type {
   ConfigurationChangeOutcome,
@@ -278,7 +279,7 @@ export class Node {
     return this.#proposer.changeConfiguration(change);
   }
 
-  /** Transfers leadership to `to`; null: to the follower with the longest log. Resolves when the new leader is known. */
+  /** Transfers leadership to `to`; null: to the best successor. Resolves when the new leader is known. */
   transferLeadership(to: MemberId | null): Promise<TransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
@@ -420,21 +421,12 @@ export class Node {
     this.feed.applied(entry, applied?.command ?? null);
     if (applied === null) {
       this.#proposer.applied(index, term, null);
-      if (payload.kind === "configuration")
-        for (const each of this.#observers)
-          each.reconfigured?.(
-            entry,
-            this.#raft.configurationAt(index - 1),
-            this.#raft.configurationAt(index),
-          );
+      if (payload.kind === "configuration") notifyReconfigured(this.#observers, entry, this.#raft);
     } else {
       const { command, result } = applied;
       if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
       this.#proposer.applied(index, term, result);
-      const isObserved =
-        command.kind === "auth" || command.kind === "clusterInfo" || command.kind === "compact";
-      if (isObserved && result.kind === "applied")
-        for (const each of this.#observers) each.changed?.(entry, command);
+      if (result.kind === "applied") notifyChanged(this.#observers, entry, command);
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
       if (command.kind === "clusterInfo" && this.#versionCheck.stopIfUnsupported(this.clusterVersion))
         return false;

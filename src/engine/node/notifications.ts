@@ -1,0 +1,16 @@
+/** Tells the observers of a node about applied entries that change the cluster itself. */
+import type { Command } from "../kv/commands/command.ts";
+import type { Entry } from "../raft/entry.ts";
+import type { Raft } from "../raft/raft.ts";
+import type { NodeObserver } from "./node-parts.ts";
+
+export function notifyReconfigured(observers: readonly NodeObserver[], entry: Entry, raft: Raft): void {
+  for (const observer of observers)
+    observer.reconfigured?.(entry, raft.configurationAt(entry.index - 1), raft.configurationAt(entry.index));
+}
+
+/** Reports changes of users, changes of cluster settings, and compactions. Other commands are ignored. */
+export function notifyChanged(observers: readonly NodeObserver[], entry: Entry, command: Command): void {
+  if (command.kind !== "auth" && command.kind !== "clusterInfo" && command.kind !== "compact") return;
+  for (const observer of observers) observer.changed?.(entry, command);
+}
