@@ -84,7 +84,8 @@ function writeNewFile(path: string, text: string): void {
 
 /** Creates `file` as a copy of `source`, unless it exists. Throws if that fails. */
 export function copyClusterSecret(source: string, file: string): void {
-  // Another process names the source. An impostor would name a file whose content it knows, or a pipe that blocks.
+  // The path `source` comes from another process, so the file is validated. An impostor could name a file whose content
+  // it knows, or a pipe that blocks.
   const descriptor = openSync(source, constants.O_RDONLY | constants.O_NONBLOCK);
   using cleanUp = new DisposableStack();
   cleanUp.defer(() => closeSync(descriptor));
@@ -117,7 +118,10 @@ export class ClusterSecret {
   readonly #configured: ConfiguredSecret | null;
   readonly #path: string | null;
   #secret: string | null;
-  /** Caches the last proof: a frontend needs one per write, and it changes only once per millisecond. */
+  /**
+   * The last proof (an HMAC that shows knowledge of the secret). It is cached, because a frontend needs one per write,
+   * and it changes only once per millisecond.
+   */
   #lastProof: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null =
     null;
 
@@ -133,7 +137,10 @@ export class ClusterSecret {
     return this.#configured !== null;
   }
 
-  /** Returns a proof for the process at `address` ("host:port"), or null if no secret is valid for that host. */
+  /**
+   * Returns an HMAC that proves knowledge of the secret to the process at `address` ("host:port"). Returns null if no
+   * secret is valid for that host.
+   */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
     if (this.#lastProof?.timeMs === timeMs && this.#lastProof.address === address)
@@ -147,7 +154,7 @@ export class ClusterSecret {
     return proof;
   }
 
-  /** Checks a proof that came in at this local address. */
+  /** Returns whether `proof`, an HMAC received at this local address, shows that the caller knows the secret. */
   isProven(proof: string, ipAddress: string, port: number): boolean {
     const key = this.#read();
     const [time = ""] = proof.split(".", 1);

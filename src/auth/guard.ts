@@ -74,8 +74,8 @@ export class AuthGuard {
 
   /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
   #isUnrestricted(call: CallOrigin): boolean {
-    // Calls that a frontend marks as untrusted stay restricted: it may be exposed to a network even if this server is
-    // not.
+    // A frontend may be exposed to a network even if this server is not, so calls that the frontend marks as untrusted
+    // stay restricted.
     return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isUntrustedClient(call);
   }
 
@@ -174,7 +174,7 @@ function refusal(path: string, needed: PrivilegeLevel, { kind }: CallerIdentity)
   if (!service.startsWith("raft.")) {
     return kind === "anonymous" ? etcdError("user name is empty") : etcdError("permission denied");
   }
-  // Any login would do, so the name of the method explains nothing.
+  // If the caller only has to log in, the error names the cluster, because the refusal is not specific to this method.
   const subject = needed === "user" ? "the cluster" : method;
   return new GrpcError(STATUS.permissionDenied, `${subject} ${DENIAL_HINTS[needed]}`);
 }

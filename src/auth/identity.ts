@@ -215,7 +215,7 @@ export class Authenticator {
     return proof === null ? NO_METADATA : [[PROOF_HEADER, proof]];
   }
 
-  /** Returns the identity from `raftkv-as` or the certificate, ignoring any token. Returns null if the claim is not proven. */
+  /** Returns the identity from `raftkv-as` or the certificate, ignoring any token. Returns null if the header needs a server certificate or the cluster secret, and the caller has neither. */
   #claimedIdentity(call: CallOrigin): CallerIdentity | null {
     const who = call.header(ACT_AS_HEADER);
     if (who === "anonymous" || who === UNTRUSTED_CLIENT) return ANONYMOUS;

@@ -16,7 +16,7 @@ export interface JwtKeys {
 
 /** Rejects with RaftKvError "invalidArgument" if a key cannot be read, or does not fit the method or the other key. */
 export async function loadJwtKeys(settings: JwtSettings): Promise<JwtKeys> {
-  // Most processes never need the library.
+  // The JWT library is loaded lazily, because most processes never need it.
   const { createSigner, createVerifier } = await import("fast-jwt");
   const algorithm = settings.method;
   try {

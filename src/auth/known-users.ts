@@ -2,8 +2,9 @@ import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 
 /**
- * The latest users and roles that a server knows. After a restart, those that it has saved are ahead of its state machine until the
- * entries of its log are known to be committed. Without them, it would serve anybody meanwhile.
+ * The latest users and roles that a server knows. The server saves them in a file, because after a restart its state
+ * machine lags until the log is known to be committed. Without the file, the server could treat authentication as
+ * disabled meanwhile.
  */
 export class KnownUsers {
   readonly #machine: KnownState;
@@ -37,7 +38,10 @@ export class KnownUsers {
     return this.#machine.store;
   }
 
-  /** Uses another member's users while they are newer, and otherwise `fallback` while authentication is disabled. Saves neither. */
+  /**
+   * Sets two temporary overrides, which are not saved. `users` come from another member, and apply while they are newer
+   * than this server's. Otherwise `fallback` applies while this server has authentication disabled.
+   */
   borrow(users: AuthState | null, fallback: AuthState | null): void {
     this.#borrowed = users;
     this.#fallback = fallback;

@@ -17,7 +17,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 
 /** etcd's default cost. Passwords use bcrypt because etcd can verify no other hash. */
 export const DEFAULT_BCRYPT_COST = 10;
-/** bcrypt ignores further bytes. */
+/** bcrypt ignores the bytes of a password beyond this length. */
 const MAX_BCRYPT_BYTES = 72;
 /** OWASP's recommended parameters, for passwords too long for bcrypt. Release 0.1 used Argon2 for all passwords. */
 const ARGON2 = { algorithm: "argon2id", memoryCost: 19_456, timeCost: 2 } as const;

@@ -40,7 +40,7 @@ interface Claim {
   isRefused?: boolean;
   /** The store revision and time of the login. Null in tokens from release 0.3 or another program. */
   readonly login: Login | null;
-  /** Whether the time of the login was compared with that of a later revision. */
+  /** Whether `wasClockSetBack` has already compared the login time with the timestamp of the next revision. */
   isCompared?: boolean;
 }
 
@@ -195,7 +195,8 @@ function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
   } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
   if (cluster !== undefined && cluster !== clusterClaimOf(key)) return null;
-  // Another program with the operator's key chooses its own lifetimes.
+  // A token from an external issuer may have any lifetime, so its issue time comes from `iat` and is not derived from
+  // its expiry.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
   const login = cluster === undefined ? null : loginOf(after, issuedMs);
