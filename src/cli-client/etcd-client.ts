@@ -22,7 +22,7 @@ const CODEC_OPTIONS: CodecOptions = {
   maxFields: Infinity,
 };
 
-/** A generated type as OPTIONS decodes it. Servers always send the header of a response. */
+/** A generated type as CODEC_OPTIONS decodes it. Servers always send the header of a response. */
 type DecodedMessage<Value> = Value extends bigint
   ? string
   : Value extends Buffer
@@ -95,7 +95,8 @@ export class EtcdClient implements Disposable {
    */
   async isAuthEnabled(): Promise<boolean> {
     try {
-      // Every release of RaftKV answers this without a login or a leader, and etcd does not know it.
+      // WhoAmI tells RaftKV from etcd: every RaftKV release answers it without a login or a leader, and etcd lacks the
+      // method.
       await this.#connection.call(RPCS.whoAmI, {});
       return (await this.call("Auth/AuthStatus", {})).enabled;
     } catch (error) {

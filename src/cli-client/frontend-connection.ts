@@ -77,7 +77,7 @@ export class FrontendConnection implements Disposable {
     request: NoInfer<Request>,
     timeoutMs = this.#timeoutMs,
   ): Promise<Response> {
-    // Loading the library must not use up the timeout.
+    // grpc-js is loaded before the deadline is set, so that loading does not use up the timeout.
     grpcJs();
     const budget = { deadline: performance.now() + timeoutMs };
     const repetition = this.#addresses.length > 1 ? retryModeOf(rpc.path, request) : null;
