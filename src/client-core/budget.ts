@@ -64,7 +64,7 @@ export function linkedAbortController(...signals: readonly (AbortSignal | undefi
   return controller;
 }
 
-/** Settles as `work` does, or resolves to undefined when the budget ends first. */
+/** Settles as `work` does, or resolves to undefined if the budget's deadline passes or its signal aborts first. */
 export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget): Promise<Result | undefined> {
   let [timer, forget]: [ReturnType<typeof setTimeout>?, (() => void)?] = [];
   return new Promise<Result | undefined>((resolve, reject) => {
@@ -77,7 +77,7 @@ export function withinBudget<Result>(work: Promise<Result>, budget: TimeBudget):
   });
 }
 
-/** Resolves after `ms`, or when the budget ends. */
+/** Resolves after `ms`, or earlier if the deadline passes or the signal aborts. */
 export async function sleep(ms: number, { deadline = Infinity, signal }: Partial<TimeBudget>): Promise<void> {
   await withinBudget(new Promise(() => {}), { deadline: Math.min(deadline, performance.now() + ms), signal });
 }

@@ -18,7 +18,7 @@ const OPTIONS: Grpc.ChannelOptions = {
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
   "grpc.enable_http_proxy": 0,
-  // grpc-js must not retry: only `Connection` knows which calls are safe to repeat.
+  // grpc-js must not retry: only `FailoverConnection` knows which calls are safe to repeat.
   "grpc.enable_retries": 0,
   "grpc.enable_channelz": 0,
   // A shared connection would outlive its channel.
@@ -126,7 +126,8 @@ export class SocketChannel implements Channel {
     const endpoints = rotateIps(ips, this.#settings.round).map((host) => {
       const connect = new AbortController();
       this.#connectAborts.push(connect);
-      // The library passes this object to `net.connect`. Only the signal reaches a socket that is still connecting.
+      // grpc-js passes this address object to `net.connect`. Adding a signal is the only way to cancel a socket that is
+      // still connecting.
       return { addresses: [{ host, port, signal: connect.signal }] };
     });
     return { ok: true, value: endpoints };

@@ -58,7 +58,7 @@ interface WriteState {
   id: WriteId | null;
   /** Whether an attempt may have taken effect. */
   mayHaveApplied: boolean;
-  /** The retry scope of the endpoint that got the last attempt. Only endpoints with that scope recognise a repeat. */
+  /** Identifies the servers that can deduplicate a retry of the last attempt: those that report this same scope. */
   retryScope: string | undefined;
 }
 
@@ -331,7 +331,7 @@ export class FailoverConnection {
     const { budget, foreignAddresses } = call;
     const endpoint = defined(call.endpoint, "a call has an endpoint");
     if (error.code === "clusterChanged") {
-      // A restored cluster can have fewer members. After one round, the call does not wait for the other addresses.
+      // A restored cluster can have fewer members, so the call gives up when the same foreign address answers twice.
       if (this.#successor !== null && foreignAddresses.includes(endpoint.address)) throw error;
       foreignAddresses.push(endpoint.address);
     }
@@ -460,7 +460,10 @@ export class FailoverConnection {
     successor.close();
   }
 
-  /** Asks the endpoint for its retry scope. Resolves to the reason why the write cannot be sent there, or to null if it can. */
+  /**
+   * Fetches the scope in which the endpoint deduplicates retries. Resolves to an error if the write cannot go there, or
+   * to null.
+   */
   async #awaitScope(write: WriteState, endpoint: Endpoint, budget: TimeBudget): Promise<KvError | null> {
     await withinBudget(endpoint.askForScope(), budget);
     this.#throwIfEnded(budget, null);

@@ -8,7 +8,10 @@ import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { sleep } from "./budget.ts";
 import { Endpoint, type DialSettings } from "./endpoint.ts";
 
-/** The timeout of a probe. It grows with each round of the addresses without an answer, so that a slow link gets through. */
+/**
+ * The timeout of a call that checks whether a server is alive. It grows each time that all addresses have failed to
+ * answer, so that a slow link gets through.
+ */
 export const PROBE_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /** Without this pause, thousands of waiting calls would each dial as soon as the previous dial has failed. */
 const MIN_DIAL_INTERVAL_MS = 50;

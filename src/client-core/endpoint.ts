@@ -15,7 +15,7 @@ import { RPCS } from "./rpcs.ts";
 import { CHECK_MS, SilenceDetector } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
 
-/** How long a connection with only watches may be silent before it is probed. */
+/** How long a connection with only watches may be silent before a call checks that the server is alive. */
 const IDLE_MS = 2000;
 
 export type Headers = Readonly<Record<string, string>>;

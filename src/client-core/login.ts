@@ -65,7 +65,7 @@ export class Login {
       this.#token = null;
       return this.logIn(authenticate);
     }
-    // The token was accepted, and a new one has no more rights.
+    // The server accepted the token but denied the permission. A new token would have the same permissions.
     if (this.#token !== null && hasErrorName(refusal, "denied")) return false;
     return this.#logInAfterDenial(authenticate);
   }

@@ -11,7 +11,10 @@ export const CHECK_MS = 500;
  * slow link.
  */
 const SMALL_BYTES = 16 * 1024;
-/** This many bytes per check are no sign of life: a proxy sends pings and window updates even while its member is paused. */
+/**
+ * Up to this many received bytes per check do not show that the member is alive: a proxy sends pings and window updates
+ * even while the member behind it is paused.
+ */
 const CONTROL_BYTES = 256;
 const CONTROL_BYTES_PER_CALL = 32;
 /**
@@ -42,7 +45,7 @@ export class SilenceDetector {
     this.#timeoutMs = timeoutMs;
   }
 
-  /** Whether the silence has lasted long enough to fail the pending probe. */
+  /** Whether the server has been silent for so long that the pending liveness check has failed. */
   get isTooLong(): boolean {
     const transitBytes = this.#uploadBytes + this.#endedBytes + this.#downloadBytes;
     const timeouts = Math.min(MAX_TIMEOUTS, 1 + Math.floor(transitBytes / BYTES_PER_TIMEOUT));
