@@ -58,7 +58,7 @@ export class ClientResources {
     return this.#closing.signal;
   }
 
-  /** Runs a call with a budget that also ends when `close` begins. */
+  /** Runs a call, and aborts its signal when `close` begins. */
   async untilClosing<Result>(
     budget: TimeBudget,
     call: (budget: TimeBudget) => Promise<Result>,

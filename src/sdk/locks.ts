@@ -274,7 +274,7 @@ function queueOf(name: string): Range {
   return rangeArgument({ prefix: `${name}/` });
 }
 
-/** Returns the budget of one call during a wait. */
+/** Returns the deadline and signal for one RPC while waiting for a lock. The RPC gets at most the client's default timeout. */
 function callBudgetOf(connection: FailoverConnection, { deadline, signal }: TimeBudget): TimeBudget {
   return { deadline: Math.min(deadline, connection.budgetOf().deadline), signal };
 }

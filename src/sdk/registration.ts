@@ -53,7 +53,8 @@ export class HeldRegistration implements Registration {
     const { connection, key, value, newLease } = registrant;
     for (;;) {
       const lease = await newLease(budget, connection);
-      // The read makes the transaction fail early if the user lacks the permission to watch the key.
+      // The transaction also reads the key, so that it fails at once if the user lacks the read permission that the
+      // later watch needs.
       const success = [
         { request_range: { key, count_only: true } },
         { request_put: { key, value, lease: lease.id } },

@@ -25,7 +25,10 @@ const CONFLICT_BACKOFF: Backoff = { firstMs: 2, maxMs: 50 };
  * one request.
  */
 const MAX_COMPARED_BYTES = 256 * 1024;
-/** By default a transaction has at most 128 conditions. A guard takes one, and a key whose value is compared takes two. */
+/**
+ * The most keys for which an update also compares the old values. A transaction allows 128 conditions by default: a
+ * lock's guard takes one, and each key takes two.
+ */
 const MAX_COMPARED_KEYS = 63;
 
 type ChangeOne<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;

@@ -88,7 +88,10 @@ export function history<Value>(
   );
 }
 
-/** Each page has the whole timeout, so a slow consumer does not run out of time. */
+/**
+ * Yields the past changes of the keys, page by page. Each page has the whole timeout, so a slow consumer does not run
+ * out of time.
+ */
 async function* pastChanges<Value>(
   connection: FailoverConnection,
   options: Keys & ChangesOptions & InvalidOptions,

@@ -36,7 +36,10 @@ const START_OVER_MS = 100;
 const PROGRESS_BACKOFF: Backoff = { firstMs: 4, maxMs: 250 };
 /** How often `open` tries to list the keys, if a compaction interrupts each attempt. */
 const MAX_FIRST_LISTS = 10;
-/** A scan makes the server read all keys. The pause after it is this many times as long as the scan. */
+/**
+ * `#scan` makes the server read all mirrored keys. To limit that load, the pause after a scan is this many times the
+ * scan's duration.
+ */
 const SCAN_PAUSE_FACTOR = 10;
 
 /** A time on both clocks. Neither suffices: the monotonic clock stops during a suspend, and the wall clock can be set back. */
@@ -68,7 +71,10 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #waiters = new Set<() => void>();
   #replica: Replica<Value>;
   #revision = 0;
-  /** The revision reached in this session. It equals `#revision`, but is 0 after a restore until the keys are loaded again. */
+  /**
+   * The revision reached in the current cluster. It equals `#revision`, but is 0 after a restore until the keys are
+   * loaded again.
+   */
   #sessionRevision = 0;
   #error: KvError | undefined;
   #watch: ResumingWatch | null = null;

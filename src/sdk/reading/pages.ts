@@ -8,7 +8,10 @@ import { hasCode } from "../../client-core/errors.ts";
 import { RPCS, responseRevision } from "../../client-core/rpcs.ts";
 import type { CallOptions } from "../types.ts";
 
-/** etcd limits a page only by its keys. So pages begin small, and grow while they stay within the limits of bytes and time. */
+/**
+ * The key limit of the first page. etcd cannot limit a response by bytes, so pages begin small, and grow while their
+ * size and duration allow.
+ */
 export const FIRST_PAGE_KEYS = 32;
 const MAX_PAGE_KEYS = 2048;
 const MAX_GROWTH = 4;

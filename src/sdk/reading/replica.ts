@@ -39,7 +39,7 @@ export class Replica<Value> {
     }
   }
 
-  /** Returns whether an entry was put or deleted. */
+  /** Applies the staged changes to `entries`. Returns whether there were any. */
   publish(): boolean {
     const hasChanges = this.#staged.size > 0;
     for (const [key, value] of this.#staged)

@@ -10,7 +10,7 @@ export interface TestMember {
   readonly name: string;
   readonly endpoint: string;
   readonly peerUrl: string;
-  /** Probes use this port, so they need neither a certificate nor a user. */
+  /** The port for health checks, which needs neither a certificate nor a user. */
   readonly metricsPort: number;
   /** The member's latest process; null before the first start. */
   child: SandboxProcess | null;

@@ -20,7 +20,10 @@ for group in $groups; do kill -s "\${group%:*}" -- "-\${group#*:}"; done
 [ -z "$groups" ] || sleep 0.2
 rm -rf "$1" || { sleep 1; rm -rf "$1"; }`;
 
-/** Delays a program until the watchdog knows of it. */
+/**
+ * A shell script that waits for a line on stdin before it runs a program, so that the cleanup script (WATCHDOG) learns
+ * the pid first.
+ */
 const START_GATE_SCRIPT = 'read -r line && exec "$@"';
 
 /** Environment variables that children do not inherit, because they would change a member's configuration. */
