@@ -25,13 +25,19 @@ import { FenceWatch } from "./takeover/fence-watch.ts";
 import { comparePeriodically, pollFence, pollLeases, pollSourceMembers, pollUsers } from "./maintenance.ts";
 
 const POLL_MS = 250;
-/** If the holder of the claim writes nothing for this long, another agent takes the claim. A takeover has a longer timeout. */
+/**
+ * If the active agent writes nothing to the standby for this long, another agent takes its exclusive right to write
+ * (the claim). The timeout is longer during a takeover.
+ */
 const CLAIM_TIMEOUT_MS = 3000;
 const TAKEOVER_CLAIM_TIMEOUT_MS = 15_000;
 /** Retries at startup are slow, because each may log in at the source, which adds an entry to etcd's log. */
 const BEGIN_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_TIMEOUT_MS = 1000;
-/** If the budget's debt for log entries exceeds this, the agent is being restarted in a loop: a few starts need fewer logins. */
+/**
+ * Logins at the source are rate-limited, because each adds a log entry there. If the limiter needs longer than this to
+ * recover from past logins, the agent is being restarted in a loop.
+ */
 const RESTART_LOOP_DEBT_MS = 20_000;
 
 export class StandbyAgent {
@@ -116,8 +122,8 @@ export class StandbyAgent {
       } catch (error) {
         if (this.#condition.hasEnded()) return;
         const restMs = this.#failures.failed(error);
-        // A lifted fence cuts the backoff short, because it must be recorded before a takeover opens the standby for
-        // writes.
+        // The backoff ends early if the source accepts writes again (its fence is lifted). The agent must record that
+        // before a takeover opens the standby for writes.
         await this.#condition.until(() => this.#fence.isLifted, restMs);
         if (this.#fence.isLifted) await this.#condition.pause(POLL_MS);
       }
@@ -153,14 +159,15 @@ export class StandbyAgent {
         await this.#claim.save({}, { kind: "changed" });
         continue;
       }
-      // At sequence 1, `isIdle` still describes the previous agent, because the step that takes a claim keeps the old
-      // notes.
+      // An agent's first write (sequence 1) only registers it and keeps the stored notes, so `isIdle` then still
+      // describes the previous agent.
       const isReleased = isIdle && state.sequence > 1;
       if (state.isOpen || isReleased || state.agent === this.#claim?.agent) return state;
 
       const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_CLAIM_TIMEOUT_MS : CLAIM_TIMEOUT_MS;
       const step = `${state.agent} ${state.sequence}`;
-      // An old report alone is not enough: clocks may differ, and a slow standby may have delayed the other agent.
+      // An old report does not prove that the other agent is dead: clocks may differ, and a slow standby may have
+      // delayed it. So this agent must also observe the silence itself.
       const isOverdue = state.timeMs - reportedMs > silenceMs && askedMs - seenMs > silenceMs / 2;
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
@@ -168,14 +175,15 @@ export class StandbyAgent {
     }
   }
 
-  /** Takes the claim, and runs one session. Rejects with RaftKvError, after storing the error for the standby's status. */
+  /** Takes the exclusive right to write to the standby, and copies from the source over one connection. Rejects with RaftKvError, after storing the error for the standby's status. */
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#parts;
     this.#claim?.[Symbol.dispose]();
     const claim = (this.#claim = await StandbyClaim.take(parts, this.#standby, state));
     try {
       const { budget } = parts.source;
-      // "follow run --reload" ends the wait, by taking the claim.
+      // Wait until the rate limiter allows another connection to the source. "follow run --reload" ends the wait by
+      // replacing this agent as the standby's writer.
       while (
         budget.sessionWaitMs > 0 &&
         claim.failure === null &&
@@ -212,7 +220,7 @@ export class StandbyAgent {
     }
   }
 
-  /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent now holds the claim. */
+  /** Stores the error and the unsaved progress in the standby. Resolves to false if another agent has become the standby's writer. */
   async #storeFailure(claim: StandbyClaim, error: RaftKvError): Promise<boolean> {
     const fault = error.message;
     if (await claim.release({ agent: { fault } })) return true;

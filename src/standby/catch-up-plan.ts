@@ -17,7 +17,10 @@ import { invalidateUsersMark, hasUsers } from "./users.ts";
 
 const DIVERGED_MESSAGE = "the source has another history than before, as after a restore";
 
-/** How a session begins: its watch delivers the revisions after `start`, and `prepare` brings the standby up to `start`. */
+/**
+ * How copying begins on a new connection: a watch delivers the revisions after `start`, and `prepare` brings the
+ * standby up to `start`.
+ */
 interface CatchUpPlan {
   readonly start: Revision;
   readonly prepare: FollowTask;
@@ -28,8 +31,8 @@ export async function planCatchUp(connected: FollowContext): Promise<CatchUpPlan
   const { parts, source, claim } = connected;
   if (claim.state.loads === 0) return planWithSnapshot(connected, (session) => load(session, "first"));
   const isMember = (address: string): boolean => claim.notes.source.advertised.includes(address);
-  // If SOURCE also lists known members, another cluster at this address is a mistake. Otherwise it may be the restored
-  // source.
+  // A different cluster id at this address may mean that the source was restored. But if the operator's address list
+  // also has known members of the source, this address is a mistake.
   const isListedWithMembers = !isMember(source.address) && parts.source.addresses.some(isMember);
   await requireSource(parts, source, claim.state, "elsewhere", isListedWithMembers ? "source" : "stranger");
   const latest = await latestRevision(source);
@@ -65,7 +68,8 @@ async function planForSameHistory(connected: FollowContext): Promise<CatchUpPlan
   const { position, revisionBytes } = claim.notes.progress;
   const [own, now] = [claim.state.revision, await readSourcePosition(source)];
   claim.observe({ kind: "continued" });
-  // The phase "held" does not record an unfinished takeover, so the fence at the source restores that fact.
+  // A standby that stopped following (phase "held") has forgotten any unfinished takeover. If its fence is still at the
+  // source, the takeover is recorded again.
   if ((await corruptAlarmIds(source)).includes(fenceIdOf(claim.standby.clusterId)))
     claim.observe({ kind: "fencing" });
   claim.updateNotes({ source: { addresses: parts.source.addresses } });

@@ -25,7 +25,10 @@ import type { StandbyClient } from "./standby-client.ts";
 
 const TAKE_STEP = typedRpc("raft.Standby", "TakeStep");
 const HEARTBEAT_MS = 1000;
-/** The extra timeout for each staged chunk of a large write. The members answer no other step while they apply the chunks. */
+/**
+ * The extra timeout for each chunk of a large write that was uploaded in advance. The standby answers no other write of
+ * the agent while it applies the chunks.
+ */
 const MS_PER_PART = 1000;
 const CLAIM_ATTEMPTS = 10;
 /** A lease id that no client uses. Revoking it tests whether the standby accepts writes, without changing data. */
@@ -33,20 +36,20 @@ const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
 
-/** A claim with a connection to the source. */
+/** What copying needs: a connection to the source, and the exclusive right to write to the standby (the claim). */
 export interface FollowContext<C = StandbyClaim> {
   readonly parts: FollowDependencies;
   readonly source: ClusterLink;
   readonly claim: C;
 }
 
-/** A read-only `FollowContext`, for checks that need not hold the claim. */
+/** A read-only `FollowContext`, for checks that do not need the right to write to the standby. */
 export type ReadOnlyFollowContext = FollowContext<Pick<StandbyClaim, "state" | "notes">>;
 
 export class StandbyClaim implements Disposable {
   readonly standby: StandbyClient;
   readonly agent: number;
-  /** Why the claim has ended, or null while it is valid. */
+  /** Why this agent may no longer write to the standby, or null while it may. */
   failure: RaftKvError | null = null;
   readonly #parts: FollowDependencies;
   readonly #reports: ConditionVariable;
@@ -64,8 +67,8 @@ export class StandbyClaim implements Disposable {
   }
 
   /**
-   * Takes the claim from the agent named in `former`, and then stores the notes every second as a heartbeat. Rejects
-   * with RaftKvError.
+   * Takes the exclusive right to write to the standby from the agent named in `former`. From then on, the agent's
+   * progress is stored every second as a heartbeat. Rejects with RaftKvError.
    */
   static async take(
     parts: FollowDependencies,
@@ -85,8 +88,8 @@ export class StandbyClaim implements Disposable {
   }
 
   /**
-   * Takes the claim for an operator's command, with retries: a running agent takes a new claim for each of its
-   * attempts, and can do so between this method's read and its write.
+   * Takes the exclusive right to write to the standby for an operator's command. It retries, because a running agent
+   * takes that right anew whenever it reconnects, possibly between this method's read and its write.
    */
   static async takeWithRetries(parts: FollowDependencies, standby: StandbyClient): Promise<StandbyClaim> {
     for (let attempts = 1; ; attempts++) {
@@ -99,7 +102,7 @@ export class StandbyClaim implements Disposable {
     }
   }
 
-  /** The current notes, including changes that only the next step will store. */
+  /** The agent's progress, including changes that only its next write will store in the standby. */
   get notes(): Notes {
     return this.#notes;
   }
@@ -126,7 +129,10 @@ export class StandbyClaim implements Disposable {
     if (observation) this.#notes = { ...this.#notes, phase: nextPhase(this.phase, observation) };
   }
 
-  /** Records that the source has reached this revision. A sealed standby that lacks it goes back to the phase "fenced". */
+  /**
+   * Records that the source has reached this revision. If the standby lacks the revision during a takeover, its copy no
+   * longer counts as complete (phase "sealed").
+   */
   noteSourceRevision(sourceRevision: Revision): void {
     if (sourceRevision > this.notes.progress.sourceRevision)
       this.updateNotes({ progress: { sourceRevision } });
@@ -152,8 +158,8 @@ export class StandbyClaim implements Disposable {
   }
 
   /**
-   * Writes one step to the standby, after all earlier ones. `outcome` and `observation` change the notes only if the
-   * write succeeds. Rejects with RaftKvError.
+   * Sends one write to the standby, after all earlier writes have ended. `outcome` updates the stored progress and
+   * `observation` the phase, but only if the write succeeds. Rejects with RaftKvError.
    */
   writeStep(step: Step, outcome: NotesUpdate = {}, observation?: PhaseEvent): Promise<void> {
     assert(
@@ -170,8 +176,8 @@ export class StandbyClaim implements Disposable {
   }
 
   /**
-   * Uploads in chunks the items that do not fit into one step. Resolves to the fields of the final step, which applies
-   * all chunks atomically. Calls must not overlap.
+   * Uploads encoded keys and leases in chunks, if they are too large for one write. Resolves to the fields of the final
+   * write, which applies all chunks atomically. Calls must not overlap.
    */
   async stage(items: Iterable<Buffer>): Promise<Pick<StandbyStep, "items" | "parts">> {
     let [part, bytes, parts] = [[] as Buffer[], 0, 0];
@@ -186,7 +192,10 @@ export class StandbyClaim implements Disposable {
     return { items: Buffer.concat(part), parts };
   }
 
-  /** Gives up the claim, so that another agent can take it at once. Resolves to whether the notes were stored. */
+  /**
+   * Gives up the right to write to the standby, so that another agent can take it at once. Resolves to whether the
+   * final progress was stored.
+   */
   async release(
     update: NotesUpdate = {},
     observation: PhaseEvent = { kind: "loadGivenUp" },
@@ -208,7 +217,8 @@ export class StandbyClaim implements Disposable {
     const { agent, standby } = this;
     const { clock, patienceMs, source } = this.#parts;
     const phase = observation ? nextPhase(this.phase, observation) : this.phase;
-    // The standby ignores the notes of a "claim" step, so the budget must not count its totals as saved.
+    // A "claim" write only registers the agent and stores no notes, so the rate limiter must not count its totals as
+    // saved.
     const cost = step.action === "claim" ? null : source.budget.save();
     const stored = toStoredNotes({ ...updatedNotes(this.#notes, outcome), phase });
     const notes = raftCodecOf("raft.StandbyNotes")

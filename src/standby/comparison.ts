@@ -53,8 +53,8 @@ export class KeyspaceComparison {
       const last = more || count < found.length ? found[count - 1] : undefined;
       return last === undefined ? ALL_KEYS_REQUEST.range_end : Buffer.concat([last.key, Buffer.of(0)]);
     };
-    // A page uses at most one second of the allowed read rate, because other clients under the same rate limit wait for
-    // it.
+    // A page is limited to the bytes that the agent may read in one second. A larger page would delay other clients
+    // that share the source's rate limit.
     const rate = this.#source.budget?.ratesOf({ ...page, range_end: endAfter(found.length) }).bytes;
     let bytesLeft = Math.min(PAGE_BYTES, rate ?? Infinity);
     const own = found.filter((each, at) => (bytesLeft -= keyReadCost(each)) >= 0 || at === 0);

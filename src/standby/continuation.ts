@@ -22,8 +22,8 @@ const COMPARED_REVISIONS = 64;
 /** Several keys of each revision are compared, because different transactions can share one key, such as a counter. */
 const KEYS_PER_REVISION = 4;
 /**
- * The time limit for comparing the last revisions, which large values or a rate limit can slow down. A restore causes
- * an election, so after an election the limit allows all reads, even with a source that is 50 ms away.
+ * The time limit for comparing the last revisions, which large values or a rate limit can slow down. A new leader at
+ * the source may indicate a restore, so the limit is then long enough for all reads, even at a round trip of 50 ms.
  */
 const COMPARE_TIMEOUT_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 

@@ -92,7 +92,7 @@ export async function reconcileLeases(
 ): Promise<boolean> {
   const corrections = new Map(wanted);
   for (const [id, ttlSeconds] of await standbyLeases(claim)) {
-    // The id may have been granted again since its TTL was asked for.
+    // The cached TTL is fetched again, because a client may have granted the same lease id with another TTL since.
     if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
       wanted.set(id, (await ttlsOf(source, [id], new Map())).get(id) ?? 0);
     if (wanted.get(id) === ttlSeconds) corrections.delete(id);

@@ -11,18 +11,18 @@ import { readLimits } from "./source.ts";
 import { leaveTakeover } from "./users.ts";
 
 const LEASES_POLL_MS = 1000;
-/** Up to this many leases, all TTLs are fetched again in every round. */
+/** Up to this many leases, every poll fetches all TTLs from the source instead of using cached ones. */
 const FEW_LEASES = 100;
 const FENCE_POLL_MS = 250;
 const USERS_POLL_MS = 2000;
-/** A task rests this many times as long as it has worked. */
+/** A periodic task pauses for this multiple of its running time, to limit the load on the source. */
 const REST_FACTOR = 10;
 /** A comparison may start this late, or stall for this long, before it is reported as overdue. */
 const COMPARE_SLACK_MS = 60_000;
 
 /**
- * Runs `work` periodically until the session ends. `isThorough` is true in the first round, and then at most once per
- * `compareEveryMs`.
+ * Runs `work` periodically until the connection to the source ends. `isThorough` is true for the first call, and then
+ * at most once per `compareEveryMs`.
  */
 async function repeat(
   session: FollowSession,
@@ -36,7 +36,8 @@ async function repeat(
     await work(isThorough);
     const tookMs = clock.nowMs() - startMs;
     if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, REST_FACTOR * tookMs);
-    // The pause follows the faster of the last two rounds, because one slow round may only have waited for an election.
+    // The pause is based on the faster of the last two calls of `work`, because one slow call may only have waited for
+    // an election.
     await session.pause(Math.max(everyMs, REST_FACTOR * Math.min(tookMs, formerMs)));
     formerMs = tookMs;
   }
@@ -71,8 +72,8 @@ export function pollUsers(session: FollowSession): Promise<void> {
 }
 
 /**
- * Keeps the addresses of the source's members up to date. --source-is-lost must probe all members, and SOURCE may name
- * only some.
+ * Keeps the stored addresses of the source's members up to date. A takeover with --source-is-lost must check that no
+ * member responds, and the operator may have listed only some.
  */
 export function pollSourceMembers(session: FollowSession): Promise<void> {
   const { source, claim } = session;

@@ -16,7 +16,10 @@ interface SourceNotes {
   readonly clusterId: string;
   /** The addresses that the source's members advertise to clients. */
   readonly advertised: StandbyNotes["advertised"];
-  /** The members that a takeover must see stopped. They outlast its phases, because a standby that was held can resume it. */
+  /**
+   * The source's members, which must all be stopped before a takeover completes. They are stored apart from the phase,
+   * because an interrupted takeover can be resumed.
+   */
   readonly members: StandbyNotes["members"];
 }
 
@@ -25,9 +28,9 @@ interface ProgressNotes {
   readonly sourceRevision: Revision;
   /** The standby has every revision that the source had at this time. */
   readonly currentMs: number;
-  /** The source's position at `currentMs`. */
+  /** The source's term, applied index, revision and database size at `currentMs`. */
   readonly position: SourcePosition | null;
-  /** The age of `currentMs` at the last measurement. */
+  /** How far the standby was behind the source at the last measurement: the time since `currentMs`. */
   readonly lagMs: number;
   /** The source's log index minus its revision. This never falls within one history, so a lower value reveals a restore. */
   readonly surplusEntries: number;
@@ -38,12 +41,12 @@ interface ProgressNotes {
 interface LoadNotes {
   /** Why the last snapshot was loaded, or is being loaded. */
   readonly reason: string;
-  /** The highest revision of the histories that loads have replaced. */
+  /** The highest source revision that was seen before a snapshot replaced the standby's data. */
   readonly formerRevision: Revision;
 }
 
 interface ComparisonNotes {
-  /** When a comparison last found both clusters equal, or 0 if none has since the last load. */
+  /** When a comparison last found both clusters equal, or 0 if none has since the standby last loaded a snapshot. */
   readonly equalMs: number;
   readonly equalRevision: Revision;
   /** The revision at which the clusters were found to differ, or 0 if no difference is known. */
@@ -55,26 +58,32 @@ interface ComparisonNotes {
 }
 
 interface UsersNotes {
-  /** The result of `usersMarkOf` when the users and roles were last copied. */
+  /**
+   * Whether the source had authentication enabled, and its auth revision, when its users were last copied. For example
+   * "true 7".
+   */
   readonly mark: string;
-  /** A hash of the copied users and roles, because two histories can reach the same mark. */
+  /** A hash of the copied users and roles, because a restored source can reach the same auth revision with other users. */
   readonly digest: string;
   /** Whether the standby may lack a change of users. Until it has the change, only root may read keys. */
   readonly isAwaited: boolean;
-  /** Whether users have changed behind a fence that checks no permissions. No users are then copied until --reload. */
+  /**
+   * Whether the source's users changed while it was fenced. etcd before 3.6 checks no permissions in that state, so the
+   * change is not trusted, and no users are copied until --reload.
+   */
   readonly isFrozen: boolean;
 }
 
 interface AgentNotes {
-  /** Whether the agent has released its claim, so that another agent may take it at once. */
+  /** Whether the agent has given up its exclusive right to write, so that another agent may take it at once. */
   readonly isIdle: boolean;
   /** Why the agent does not follow the source. Empty while it follows. */
   readonly fault: string;
-  /** The error that ended the last session. It is kept while the agent waits for its next snapshot. */
+  /** The error that ended the last connection to the source. It is kept while the agent waits for its next snapshot. */
   readonly sessionFault: string;
   /** When the notes were stored. */
   readonly reportedMs: number;
-  /** The totals and debts of the budget at `reportedMs`. Members of release 0.4 do not return them. */
+  /** The state of the rate limiter for calls to the source, at `reportedMs`. Members of release 0.4 do not return it. */
   readonly cost: SourceCost | null;
 }
 

@@ -26,8 +26,8 @@ export type PhaseEvent =
   | { readonly kind: "changed" };
 
 /**
- * The next phase for each phase and observation. An observation that is not listed leaves the phase unchanged. Only
- * --source-is-lost opens a standby that is not sealed.
+ * The next phase for each phase and event. An event that is not listed leaves the phase unchanged. Only
+ * --source-is-lost lets a standby accept writes ("open") without a complete copy ("sealed").
  */
 const TRANSITIONS: Record<Phase["name"], Partial<Record<PhaseEvent["kind"], Phase["name"]>>> = {
   loading: { loaded: "following", loadGivenUp: "following", parted: "held" },

@@ -22,7 +22,7 @@ import {
 } from "./users.ts";
 
 const LAG_INTERVAL_MS = 1000;
-/** The minimum pause between two rounds of writes to the standby. Fewer, larger writes cost it less. */
+/** The minimum pause between batches of writes to the standby, because fewer, larger writes are cheaper. */
 const BATCH_DELAY_MS = 20;
 
 export type FollowTask = (session: FollowSession) => Promise<void>;
@@ -98,7 +98,10 @@ export class FollowSession implements FollowContext {
     return revision;
   }
 
-  /** Copies the users after all earlier copies have ended, so that an older snapshot is never taken to contain a newer change. */
+  /**
+   * Copies the source's users to the standby. Calls run one at a time, so that a snapshot that is already downloading
+   * is never assumed to contain a later change.
+   */
   copyUsers(effort: UsersCheckDepth): Promise<void> {
     this.#lastUsersCopy = this.#lastUsersCopy.then(() => copyUsers(this, effort));
     return this.#lastUsersCopy;
@@ -142,7 +145,8 @@ export class FollowSession implements FollowContext {
         if (fault !== null) throw this.source.failure(fault);
       }
     } catch (error) {
-      // A huge revision size makes the next session catch up from a snapshot instead of a watch.
+      // A revision was too large for a watch response. Storing a huge mean revision size makes the next connection
+      // catch up from a snapshot instead.
       if (isTooLarge(error))
         this.claim.updateNotes({
           progress: { revisionBytes: (this.#guard.revisionBytes = MAX_LINK_MESSAGE_BYTES) },
@@ -188,10 +192,11 @@ export class FollowSession implements FollowContext {
     if (this.#backlog.batchCount === 0 || this.#receivedRevision <= claim.state.revision) return;
     if (this.#doubtsUsers || claim.notes.users.isAwaited) {
       if (!(await hasAuthEnabled(claim.standby))) return;
-      // This forces a snapshot of the users, without which an agent of release 0.5 never clears `isAwaited`.
+      // Force the next agent to copy the users from a snapshot. Otherwise an agent of release 0.5 would never clear
+      // `isAwaited`.
       invalidateUsersMark(this);
-      // The flag is stored first and separately, because members serve the revisions of a write before they apply its
-      // notes.
+      // `isAwaited` restricts reads to root, and must take effect before the new revisions are readable. It needs its
+      // own write, because members apply a write's revisions before its notes.
       await claim.save({ users: { isAwaited: true } });
     }
     while (this.#backlog.batchCount > 0) await this.copy(this.#backlog.take());

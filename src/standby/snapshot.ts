@@ -31,7 +31,7 @@ const SLACK_MS = 2;
 
 type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
 
-/** Resolves to how long the agent must wait before the budget allows another snapshot. */
+/** Resolves to how long the agent must wait before its rate limiter allows another snapshot download. */
 export async function snapshotWaitMs({ parts, source }: FollowContext, use: SnapshotUse): Promise<number> {
   return parts.source.budget.snapshotWaitMs(await sizeOf(source), use);
 }
@@ -64,7 +64,8 @@ export class SourceSnapshot implements AsyncDisposable {
     try {
       await requireRoot(source);
       parts.source.budget.snapshotBegun(bytes);
-      // Store the snapshot's cost first, so that it counts even if the agent crashes during the download.
+      // Store the rate limiter's state in the standby first, so that this download counts even if the agent crashes
+      // during it.
       await claim.save();
       await downloadInto(file, source, parts.clock).catch((error: unknown) => {
         parts.source.budget.refundUnsentBytes(bytes, file.size);

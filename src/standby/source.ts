@@ -101,7 +101,10 @@ async function connectToAny(
   );
 }
 
-/** Finds out whether the source is RaftKV, and gives its rate limits to the budget. */
+/**
+ * Detects whether the source is RaftKV. If so, passes the source's rate limits to the agent's own limiter, which stays
+ * well below them.
+ */
 export async function readLimits(
   { budget, logins, certificateName }: ClusterAccess,
   link: ClusterLink,

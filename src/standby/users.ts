@@ -19,22 +19,28 @@ import { corruptAlarmIds } from "./rpc/fence.ts";
 const AUTH_STATUS = typedRpc("etcdserverpb.Auth", "AuthStatus");
 /** AuthStatus needs etcd 3.5 on all members. Those of etcd 3.4 panic when they apply it, and again at each restart. */
 const AUTH_STATUS_MINOR = 5;
-/** Before etcd 3.6, anybody may change users and roles behind a fence. */
+/**
+ * The first minor version of etcd 3 that checks permissions while it is fenced. Earlier versions then let anybody
+ * change users and roles.
+ */
 const SAFE_FENCE_MINOR = 6;
 
 /**
- * The auth revision of a source that has never had a user. No login is tried there, because etcd's alerts would count
- * the failure.
+ * The auth revision of a source that has never had a user. Such a source needs no test login to show that
+ * authentication is off, and etcd's alerts would count the failed login.
  */
 const INITIAL_AUTH_REVISION = 1;
-/** A prefix that makes the stored mark differ from any mark of the source, so that the users are checked against a snapshot. */
+/**
+ * A prefix for the stored auth state, such as "true 7". With the prefix, it never equals the source's state, so the
+ * users are checked against a snapshot.
+ */
 const UNVERIFIED_PREFIX = "doubted ";
 
 /** The minimum pause between checks of users through /metrics. etcd renders all its metrics for each request, in about 5 ms. */
 const METRICS_CHECK_PAUSE_MS = 400;
 /**
- * The minimum pause between checks of users that etcd writes to its log. The budget allows one entry a second, and
- * `pollUsers` uses half of that.
+ * The minimum pause between checks for changed users, if each check adds an entry to etcd's log. The agent's rate
+ * limiter allows one entry a second, and `pollUsers` uses half of that.
  */
 const LOGGED_CHECK_PAUSE_MS = 2000;
 
@@ -42,9 +48,9 @@ export const FROZEN_USERS_MESSAGE =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
 /**
- * Resolves to the mark of the source's users, a text such as "true 7" that changes with them, or to null if only a
- * snapshot can show a change. `mayLog` allows a query that adds a log entry even if the source has authentication
- * disabled. Rejects with SideError.
+ * Resolves to whether the source has authentication enabled and to its auth revision, as a text such as "true 7".
+ * Resolves to null if only a snapshot can show a change of users. `mayLog` allows a query that adds a log entry even if
+ * authentication is disabled. Rejects with SideError.
  */
 export async function usersMarkOf(
   connected: ReadOnlyFollowContext,
@@ -222,8 +228,8 @@ export async function leaveTakeover(connected: FollowContext): Promise<void> {
 }
 
 /**
- * Resolves to whether the source's users are known to equal the standby's. It is false if that needs a snapshot, and
- * the budget allows none.
+ * Resolves to whether the source's users are known to equal the standby's. Resolves to false if the check needs a
+ * snapshot, and the rate limiter allows none now.
  */
 async function hasSameUsers(connected: FollowContext): Promise<boolean> {
   const { mark: usersMark, digest: usersDigest } = connected.claim.notes.users;

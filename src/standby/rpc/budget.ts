@@ -40,11 +40,11 @@ export interface KeySpan {
 export interface SourceLoadLimits {
   /** The maximum rate at which comparisons read keys from the source. */
   readonly readBytesPerSecond: number;
-  /** The longest wait that a single read, snapshot or session can cause. */
+  /** The longest rate-limit delay that a single read, snapshot or reconnection can cause. */
   readonly maxRestMs: number;
   /**
-   * The largest backlog that is fetched by a watch instead of a snapshot. etcd decodes the whole backlog under the lock
-   * that its writes need.
+   * The most bytes of missed revisions that are fetched by a watch instead of a snapshot. etcd decodes all missed
+   * revisions under a lock that blocks its writes.
    */
   readonly backlogBytes: number;
 }
@@ -52,8 +52,8 @@ export interface SourceLoadLimits {
 export class SourceBudget {
   readonly allowance: SourceLoadLimits;
   /**
-   * Whether calls and snapshots are throttled, as they are for an agent. An operator's commands are counted, but only
-   * their comparisons wait.
+   * Whether calls and snapshots are rate-limited, as they are for an agent. For an operator's command, only the reads
+   * that compare keys are.
    */
   isThrottled = false;
   /** The rate limits of a RaftKV source that may apply to the agent's user. */
@@ -159,8 +159,8 @@ export class SourceBudget {
   }
 
   /**
-   * Records the start of a session. It counts as failed until the standby has caught up, so that an agent in a crash
-   * loop also backs off.
+   * Records a new connection to the source. The connection counts as failed until the standby has caught up, so that an
+   * agent in a crash loop also backs off.
    */
   sessionBegun(): void {
     const restMs = backoffMs(SESSION_BACKOFF, Math.max(0, ++this.#failedSessions - SESSIONS_BEFORE_BACKOFF));
@@ -177,7 +177,7 @@ export class SourceBudget {
     return Math.min(ms, this.allowance.maxRestMs);
   }
 
-  /** Adds `ms` to a debt and returns the new debt. Returns 0 if calls are not throttled. */
+  /** Adds `ms` to one leaky bucket, and returns how long the bucket now takes to drain. Returns 0 if calls are not throttled. */
   #charge(name: Debt, ms: number): number {
     if (!this.isThrottled) return 0;
     this.#addDebt(name, ms);

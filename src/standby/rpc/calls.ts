@@ -14,7 +14,7 @@ export const USER_LIST = typedRpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS_REQUEST = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;
 
-/** RaftKV's rate limits exempt reads of a missing key that ends in "health". */
+/** A key that can be read without throttling: RaftKV's rate limits exempt reads of a missing key that ends in "health". */
 const RATE_EXEMPT_KEY = Buffer.from("raftkv-follow/health");
 
 /**

@@ -36,7 +36,7 @@ export class WatchCompactedError extends RaftKvError {
 }
 
 /**
- * Yields the revisions after `last`. Ends only by throwing Compacted or SideError.
+ * Yields the revisions after `last`. Ends only by throwing WatchCompactedError or SideError.
  * `inFragments` limits the size of a message. Never set it for the source: etcd takes quadratic time to split many
  * events.
  */

@@ -40,7 +40,7 @@ const CODES: Partial<Record<ErrorClass["code"], ErrorCode>> = {
   unauthenticated: "permissionDenied",
   unavailable: "unavailable",
   overloaded: "unavailable",
-  // An expired lease is worth a retry, because the next session reads the leases again.
+  // An expired lease is worth a retry, because the agent reads the leases again after it reconnects.
   leaseExpired: "unavailable",
 };
 
@@ -153,7 +153,10 @@ export class ClusterLink implements Disposable {
     );
   }
 
-  /** Reads keys for a comparison, after waiting for the budget's limit on reads. */
+  /**
+   * Reads keys in order to compare the source with the standby. Waits first if the agent has exceeded its rate limit
+   * for reads.
+   */
   async read(
     request: KeySpan & { readonly revision: number; readonly limit?: number },
   ): Promise<readonly KeyValue[]> {

@@ -6,12 +6,18 @@ import type { SourcePosition } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { LINK_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
-/** The minimum size assumed for a revision when the backlog of a watch is estimated. */
+/** The minimum size assumed for a revision when estimating how many bytes a watch must catch up on. */
 const MIN_REVISION_BYTES = 1024;
-/** The safety factor for a backlog estimate that the growth of the database cannot confirm. */
+/**
+ * Multiplies the estimated size of missed revisions when the growth of the source's database is unknown, and so cannot
+ * confirm the estimate.
+ */
 const SAFETY_FACTOR = 4;
 
-/** Resolves to the source's position, with the revision from a linearizable read. Rejects with SideError. */
+/**
+ * Resolves to the source's term, applied index, database size and revision. The revision is read linearizably. Rejects
+ * with SideError.
+ */
 export async function readSourcePosition(source: ClusterLink): Promise<SourcePosition> {
   return {
     ...(await memberPositionOf(source, LINK_CALL_TIMEOUT_MS)),
@@ -19,7 +25,7 @@ export async function readSourcePosition(source: ClusterLink): Promise<SourcePos
   };
 }
 
-/** Resolves to the connected member's local position, which may be behind its leader's. */
+/** Resolves to the connected member's own term, applied index, database size and revision, which may be behind its leader's. */
 export async function memberPositionOf(source: ClusterLink, timeoutMs: number): Promise<SourcePosition> {
   const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
   return {
@@ -46,8 +52,8 @@ export function backlogBytes(
 }
 
 /**
- * Returns whether the source is still in the same term. A restore causes an election, so it is then unlikely to have
- * happened.
+ * Returns whether the source is still in the same term. If so, the source has probably not been restored, because a
+ * restore causes an election.
  */
 export function hasSameLeader(former: SourcePosition | null, now: SourcePosition): boolean {
   return former?.term === now.term && former.index <= now.index;

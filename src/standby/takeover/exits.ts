@@ -46,7 +46,8 @@ export async function abortTakeover(parts: FollowDependencies, standby: StandbyC
   if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
     using claim = await StandbyClaim.takeWithRetries(parts, standby);
     claim.observe({ kind: "fencing" });
-    // No takeover can open the standby after this, unless it fences the source again.
+    // Mark the standby's copy as incomplete before lifting the fence, so that no takeover can finish without fencing
+    // the source again.
     await claim.save({}, { kind: "changed" });
     await setFence(source, fence, false);
     await leaveTakeover({ parts, source, claim });

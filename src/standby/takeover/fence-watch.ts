@@ -16,10 +16,16 @@ const POLL_MS = 250;
 export class FenceWatch {
   /** The standby's state as the agent last read it. */
   state: StandbyState | null = null;
-  /** Whether the source was seen without its fence while the standby was in the phase "sealed". The agent resets the flag. */
+  /**
+   * Whether the source was seen without its fence after a takeover had copied everything (phase "sealed"). The agent
+   * resets the flag.
+   */
   isLifted = false;
 
-  /** Polls the fence whenever the standby is in the phase "sealed". Resolves when `until` ends. */
+  /**
+   * Polls whether the source is still fenced, while a takeover has copied everything and waits for the source to stop
+   * (phase "sealed"). Resolves when `until` ends.
+   */
   async run(parts: FollowDependencies, fence: bigint, until: ConditionVariable): Promise<void> {
     for (; !until.hasEnded(); await until.pause(POLL_MS))
       if (this.state && this.#isDue())

@@ -47,8 +47,8 @@ export async function probeSourceMembers(
     const clientAddresses = [...new Set(found.flatMap((each) => each.clientAddresses))];
     const peerAddresses = [...new Set(found.flatMap((each) => each.peerAddresses))];
     const merged = { id: member.id, name: member.name, clientAddresses, peerAddresses };
-    // A member that is already down keeps its advertised addresses if the peer ports of a majority are reachable from
-    // here.
+    // The addresses of a member that is already down cannot be verified. They are trusted if this machine reaches the
+    // peer ports of a majority.
     return clientAddresses.length + peerAddresses.length > 0 || !arePeersVisible ? merged : member;
   });
   return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];
@@ -70,8 +70,8 @@ async function withReachableAddresses(
 }
 
 /**
- * Returns the addresses to probe. It omits a local peer address of a one-member cluster: that is often an unused
- * default, and any process on this machine may have the port.
+ * Returns the addresses whose closed ports show that the member has stopped. A local peer address of a one-member
+ * cluster is omitted: it is often an unused default, and any process on this machine may have the port.
  */
 function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
   const peers = member.peerAddresses.filter((address) => all.length > 1 || !isLocalAddress(address));

@@ -59,7 +59,7 @@ export class Takeover implements Disposable {
   #wasFenced = false;
   /** Whether the operator has been told to stop the source. */
   #hasAskedToStop = false;
-  /** For how long a majority may have served since the fence was last seen. */
+  /** How long a majority of the source may have been running since this command last verified that the source refuses writes. */
   #fenceUncheckedMs = 0;
 
   /** `stopped` has the names or ids of the members that the operator has declared stopped with --stopped. */
@@ -121,8 +121,8 @@ export class Takeover implements Disposable {
       const { clock } = this.#parts;
       const read = (): Promise<StandbyState | null> => this.#standby.requireState().catch(nullIfExpected);
       let now = await read();
-      // A second command with --stopped may have taken the claim. Give it time to open the standby, since it may be
-      // waiting for the source's streams to end.
+      // A second takeover command with --stopped may have replaced this one. Give that command time to finish, since it
+      // may be waiting for the source's streams to end.
       for (
         const endMs = clock.nowMs() + RESTART_WAIT_MS;
         now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
@@ -191,7 +191,8 @@ export class Takeover implements Disposable {
         throw followRefusal(FENCE_INEFFECTIVE_MESSAGE);
       }
       if (await hasSourceChanged(session)) await this.#unseal(claim);
-      // The first round always copies, because the fence may have been lifted for a while before this command began.
+      // The first iteration always copies the last revisions, leases and users, because the fence may have been lifted
+      // for a while before this command began.
       if (isFirst || claim.phase.name !== "sealed") await this.#copyRest(session, fence);
       else claim.observe({ kind: "copied", atMs });
       this.#fenceUncheckedMs = 0;
