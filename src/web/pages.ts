@@ -39,7 +39,10 @@ async function filesByPath(): Promise<ReadonlyMap<string, Blob>> {
   return byPath;
 }
 
-/** The executable contains the bundled files. When RaftKV runs from source, they are bundled here. */
+/**
+ * Returns a page's HTML, scripts and styles. The executable embeds them, but when RaftKV runs from source, they are
+ * bundled here.
+ */
 async function filesOf(page: Bun.HTMLBundle): Promise<readonly (readonly [name: string, file: Blob])[]> {
   if (Bun.isStandaloneExecutable) {
     return defined(page.files, `${page.index} is not bundled`).map(({ path }) => [path, Bun.file(path)]);

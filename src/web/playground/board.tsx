@@ -18,7 +18,7 @@ interface BoardProps {
   readonly children: ComponentChildren;
 }
 
-/** What all views show: the cluster, its logs and its messages. */
+/** Lays out the parts that all playground views share: the cluster diagram, the logs and the messages. */
 export function Board({ playback, position, actions, panel, children }: BoardProps) {
   const { moment, player } = playback;
   const { servers } = moment;

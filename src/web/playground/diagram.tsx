@@ -64,7 +64,7 @@ export function Diagram(props: DiagramProps) {
   );
 }
 
-/** A large cluster needs a larger circle, or its messages would have no distance to travel. */
+/** Returns the radius of the circle of servers. It grows with the cluster, so that messages have a visible distance to travel. */
 function circleRadius(places: number): number {
   return Math.max(158, 26 * places);
 }

@@ -13,7 +13,7 @@ export function ScenarioView({ scenario }: { readonly scenario: Scenario }) {
   const lastDone = script.findLastIndex(({ endsAt }) => endsAt <= player.at);
   const done = script[lastDone];
   const current = done?.endsAt === player.at ? lastDone : lastDone + 1;
-  // Each comment begins a section, and stays in sight while its commands run.
+  // Each comment in the scenario's script begins a section, and stays visible while that section's commands run.
   const sections = Map.groupBy(script.entries(), ([i]) =>
     script.slice(0, i + 1).findLastIndex(({ comment }) => comment !== ""),
   );

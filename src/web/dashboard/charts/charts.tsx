@@ -9,7 +9,10 @@ import { choosePeriod, RANGES, type Period } from "./period.ts";
 import { CHARTS, stepsOf } from "./series.ts";
 import { memberName, type NamedMember } from "../../../health/naming.ts";
 
-/** Each poll asks all members for the whole range, so longer ranges are polled less often. */
+/**
+ * How often the charts are refreshed within their time range. Longer ranges are refreshed less often, because each
+ * refresh fetches the whole range from all members.
+ */
 const POLLS_PER_RANGE = 60;
 const MAX_POLL_MS = 60_000;
 

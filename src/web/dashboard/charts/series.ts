@@ -1,4 +1,4 @@
-/** Turns the series of the members into the lines of charts. */
+/** Turns the members' metric time series into the lines of charts. */
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/wire.ts";
 import { formatDuration, formatRate, formatRounded } from "../format.ts";
@@ -64,7 +64,7 @@ export const CHARTS: Readonly<Record<string, ChartKind>> = {
   },
 };
 
-/** Returns the start of every step in the range, also of those without a point. */
+/** Returns the start time of every sampling interval in the last `seconds`, including intervals without data. */
 export function stepsOf({ nowMs, stepMs }: SeriesReply, seconds: number): readonly number[] {
   const first = Math.ceil((nowMs - 1000 * seconds) / stepMs);
   const last = Math.floor((nowMs - SAMPLE_DELAY_MS) / stepMs);

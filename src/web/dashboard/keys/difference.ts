@@ -7,7 +7,10 @@ import { editableText, escaped, formatCount } from "../format.ts";
 const DIFF_LIMITS = { maxEditLength: 1000, timeout: 250 };
 /** The common prefix and suffix are left out of the diff, except for this many characters, which keep changed words whole. */
 const MARGIN = 40;
-/** The characters that are shown at each end of a long part. An escaped byte takes four. */
+/**
+ * How many characters are shown at each end of a long unchanged, removed or added section of a diff. An escaped byte
+ * counts as four.
+ */
 const SHOWN_ENDS = { same: 120, removed: 1000, added: 1000 };
 const MAX_PARTS = 500;
 
@@ -66,7 +69,7 @@ function runOf({ added, removed, value }: Change): Run {
   return { kind: removed ? "removed" : "same", text: value };
 }
 
-/** Drops empty runs, and joins neighbours of one kind. */
+/** Drops empty sections of a diff, and joins adjacent sections of the same kind. */
 function mergeRuns(runs: readonly Run[]): readonly Run[] {
   const result: Run[] = [];
   for (const { kind, text } of runs) {

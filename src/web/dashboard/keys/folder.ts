@@ -11,7 +11,10 @@ import { listKeys } from "./store.ts";
 const TIMEOUT_MS = 40_000;
 const RETRY_MS = 2000;
 const MIN_PAUSE_MS = 300;
-/** The pause after a load, as a multiple of its time. A large folder that keeps changing must not keep the leader busy. */
+/**
+ * The pause before a folder is fetched again, as a multiple of the last fetch's duration. A large folder that keeps
+ * changing must not keep the leader busy.
+ */
 const PAUSE_FACTOR = 10;
 
 export type FolderQuery = Omit<SizesQuery, "separator" | "withoutDeleted">;

@@ -25,7 +25,10 @@ const TYPING_MS = 200;
 
 type WatchState = "live" | "paused" | "flooded";
 
-/** The cluster refuses a range with any key that the user may not read. So the user searches in one permitted range at a time. */
+/**
+ * Shows the key browser. The user searches one permitted range at a time, because the cluster refuses a range with any
+ * key that the user may not read.
+ */
 export function KeysView({ rights: { permissions, user } }: { readonly rights: ViewerRights }) {
   const scopes = permissions.filter(({ access }) => access !== "write").map(({ range }) => range);
   const [chosen, setChosen] = useState(0);

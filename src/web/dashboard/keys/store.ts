@@ -108,7 +108,7 @@ export async function* watchKeys(
   throw new Error("The watch has ended.");
 }
 
-/** In etcd's API, a zero byte stands for the first key and for no end. */
+/** Converts a key range to the fields of an etcd request, in which a zero byte means no lower or upper bound. */
 export function rangeJson({ start, end }: KeyRange): Record<"key" | "range_end", string> {
   return { key: btoa(start || "\0"), range_end: btoa(end ?? "\0") };
 }

@@ -5,7 +5,7 @@ import { outlineOf, storedObjectOf } from "./stored-object.ts";
 
 interface ObjectViewProps {
   readonly value: ByteString;
-  /** A second value that `children` display, as in a diff. If it is a Secret, they are hidden too. */
+  /** A second value that `children` display, as in a diff. If this value is a Kubernetes Secret, `children` are hidden too. */
   readonly other?: ByteString;
   /** The view of the raw value. For a Secret, it is hidden until the user reveals the data. */
   readonly children: ComponentChildren;

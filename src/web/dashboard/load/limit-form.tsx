@@ -17,7 +17,8 @@ export function LimitForm({ first, limits, onClose }: LimitFormProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => dialog.current?.showModal(), []);
   const [former] = useState(() => limits.find((limit) => isSameSubject(limit, first)));
-  // The subject has its own state, because the name field shows binary bytes as escapes, which cannot be read back.
+  // The limit's prefix or user is kept in state instead of being read from the form, because the input shows binary
+  // bytes as escapes, which cannot be converted back.
   const [subject, setSubject] = useState<LimitSubject>({ scope: first.scope, name: first.name });
   const { isRunning, error, run } = useAction();
   const measures = subject.scope === "user" ? RATES : MEASURES;

@@ -71,7 +71,10 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
   );
 }
 
-/** The field is set only when the minute changes, because each poll would otherwise erase a time that is half typed. */
+/**
+ * An input for choosing a minute. Its value is set only when `atMs` changes, because each poll would otherwise erase a
+ * half-typed time.
+ */
 function MinuteField({ atMs }: Pick<Period, "atMs">) {
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => {
@@ -97,7 +100,7 @@ interface TopLoadTablesProps extends Pick<Period, "atMs"> {
 
 function TopLoadTables({ atMs, onLimit }: TopLoadTablesProps) {
   const { value: latest, error } = usePolling(() => fetchTop(atMs), atMs === null ? POLL_MS : PAST_POLL_MS);
-  // Rows change their places, so the tables can be paused to read or copy one.
+  // Each poll reorders the rows, so the user can pause the tables to read or copy a row.
   const [paused, setPaused] = useState<typeof latest>(null);
   const top = paused ?? latest;
   if (top === null || error !== null) return <Alert error={error} />;

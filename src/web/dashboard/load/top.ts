@@ -1,4 +1,4 @@
-/** Asks for the figures of `raftkv top`. */
+/** Fetches the load per client, host and key prefix, as `raftkv top` shows it. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
 import type { ClientLoad, LoadFigures, PrefixLoad, TopReply, AsJson } from "../../../net/wire/wire.ts";
