@@ -9,7 +9,7 @@ import type { ServiceName } from "../net/wire/definition.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { callMemberAsClient } from "./call-as-client.ts";
 
-/** A member that takes longer is named as missing. */
+/** The timeout for each member's reply. A member that exceeds it is listed with an error. */
 const MEMBER_TIMEOUT_MS = 1500;
 
 export interface MembersRequest<Reply> {
@@ -35,7 +35,7 @@ export interface MemberAnswer<Reply> {
   readonly error: string;
 }
 
-/** Resolves to the reply of the member that `args` name, or else to what `merge` makes of all. Rejects with GrpcError or RaftKvError. */
+/** Calls the member `args.to`, or else all members and merges their replies. Rejects with GrpcError or RaftKvError. */
 export async function askMembers<Reply>(
   request: MembersRequest<Reply>,
   merge: (answers: readonly MemberAnswer<Reply>[]) => Reply,

@@ -91,7 +91,10 @@ export class Members {
     }));
   }
 
-  /** Returns the members whose scheme is known only from the flags of this server, which a restart may change. */
+  /**
+   * Returns the members whose peer URLs are not in the replicated state. Their scheme (http or https) comes only from
+   * this server's flags, which a restart may change.
+   */
   withoutRecordedUrls(): readonly (Member & MemberAttributes)[] {
     const { members } = this.#machine.clusterInfo;
     return this.#schemes.urls === null
@@ -195,7 +198,10 @@ export function peerAddressOf(peerUrls: readonly string[]): string | null {
   return first === null || others.includes(null) ? null : formatAddress(first);
 }
 
-/** Returns whether a description fits into the log, which has one byte for each character. */
+/**
+ * Returns whether a member's name and client URLs are valid. They must be Latin-1, because the log stores one byte per
+ * character.
+ */
 export function isDescription({ name, clientUrls }: Description): boolean {
   return /^[ -\xff]{1,1000}$/.test(name) && clientUrls.every(isClientUrl);
 }

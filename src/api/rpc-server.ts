@@ -97,7 +97,7 @@ export interface RpcServerOptions {
   readonly guard?: Pick<AuthGuard, "check"> | null;
   /** The port's TLS settings. By default it serves plaintext. */
   readonly tls?: ServerTls | null;
-  /** Where clients' calls wait for their turn. Default: a queue of its own. */
+  /** The queue that spreads client calls over event loop turns. By default the server creates its own. */
   readonly queue?: TurnQueue;
   /** The limit for requests to etcd's API. */
   readonly maxRequestBytes?: number;
@@ -212,8 +212,8 @@ export class RpcServer {
 
 function callerOf(path: string): CallerClass {
   const row = METHODS.get(path);
-  // Only Raft calls count as a member's. Anybody can make an unauthenticated call, so it must not hold a reserved
-  // connection.
+  // Only Raft calls may use the connection slots reserved for members. Other peer calls may need no credentials, so
+  // anybody could fill those slots.
   if (row?.rights === "raft") return "member";
   return row?.peer !== undefined || PROBES.has(path) ? "probe" : "client";
 }

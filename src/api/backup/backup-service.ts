@@ -23,7 +23,10 @@ import { ACCEPTED_LOSS, MAX_ARCHIVES } from "../../engine/node/feed/archive-prog
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
-/** A member that takes longer to catch up with the leader answers with what it has, so that the agent can ask another one. */
+/**
+ * How long a log read waits for this member to catch up. After that it answers as stale, so the backup agent can ask
+ * another member.
+ */
 const CONFIRM_MS = 150;
 const MAX_WAIT_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
@@ -39,9 +42,9 @@ export interface BackupContext {
     check(...args: Parameters<Authorizer["check"]>): unknown;
   };
   readonly audit: Pick<Audit, "downloads">;
-  /** Returns whether the agent's rights hold only at the peer ports, so that it must find the other members there. */
+  /** Returns whether the backup agent is authorised only on peer ports, and so needs the other members' peer URLs. */
   readonly usesPeerPorts?: (call: CallContext) => boolean;
-  /** Passes a report on to the other members. */
+  /** Forwards the backup agent's progress report to the other members. */
   readonly tellOthers: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
 

@@ -42,7 +42,7 @@ export type Handler<Request = unknown> = (
 ) => Promise<object | null>;
 
 export interface CallPipeline {
-  /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
+  /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
   readonly queue: TurnQueue;
   readonly requestLimits?: RequestLimits;
   /** Returns whether a leader is known. If omitted, the metadata "hasleader" is ignored. */
@@ -132,7 +132,7 @@ export function isUrgent({ peer }: Declaration): boolean {
   return peer === "urgent" || peer === "commands";
 }
 
-/** Returns whether a method reports its failures in its reply, as the original API does. */
+/** Returns whether a method reports failures in its reply message instead of a gRPC status. */
 export function failsInReply({ service }: Declaration): boolean {
   return service === "FrontEnd" || service === "KeyValueStore";
 }

@@ -25,7 +25,7 @@ export interface EtcdContext extends LeaderContext {
   readonly leaseClock: LeaseClock;
   /** The size limits for writes and transactions. */
   readonly requestLimits: RequestLimits;
-  /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
+  /** The queue that spreads client calls over event loop turns, so that they do not delay heartbeats. */
   readonly queue: TurnQueue;
 }
 

@@ -12,7 +12,7 @@ const DEADLINE_MARGIN_MS = 200;
 export const REPAIR_PAUSE: Uint8Array = new Uint8Array(0);
 
 /**
- * Returns WAIT if `error` is a damaged value that is being fetched, else throws. The sender polls in every turn, so
+ * Returns REPAIR_PAUSE if `error` is a damaged value that is being fetched, else throws. The sender polls in every turn, so
  * this wait lasts only a few seconds.
  */
 export function waitOrThrow(error: unknown): Uint8Array {

@@ -39,7 +39,7 @@ export class ResponseHeaders {
     return this.responseWith(revision, "");
   }
 
-  /** Returns a response off the hot path. `type` is its name in proto/etcd. */
+  /** Encodes a response from its schema, which is too slow for hot paths. `type` is its name in proto/etcd. */
   message<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
     return Buffer.concat([this.field(revision), encodeFields(type, fields)]);
   }

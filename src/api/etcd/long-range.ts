@@ -6,7 +6,10 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { damageToGrpcError, waitForValueRepair } from "./damaged-value.ts";
 
-/** The minimum memory that a multi-step read reserves. It limits a connection to four such reads, and the rest wait. */
+/**
+ * The minimum that a multi-step read reserves from its connection's response memory. That budget fits four such reads;
+ * further ones wait.
+ */
 const LONG_WORK_BYTES = 1024 * 1024;
 
 /** The memory charged for each unsent key version: the size of a reference to it. */
@@ -41,8 +44,9 @@ export async function inTurns<R>(
 }
 
 /**
- * Like `inTurns`, but claims no memory, which a call that waits would keep. The first step is taken at once. Rejects with GrpcError
- * if `pin` expires, or if `call` is over.
+ * Runs a generator to completion, sharing the event loop with other calls. Unlike `inTurns`, it reserves no response
+ * memory, so it suits calls that block for long. The first step runs at once. Rejects with GrpcError if `pin` expires
+ * or `call` ends.
  */
 export async function inSteps<R>(
   queue: TurnQueue,

@@ -43,7 +43,7 @@ export const SMALL_BYTES = 8192;
 /** Up to this many values are read without yielding, however slow the disk is. */
 const FEW_KEYS = 16;
 
-/** How many versions are measured in one step. */
+/** The number of key versions whose encoded size is computed before yielding to other work. */
 const STEP_KEYS = 8192;
 
 /** Builds a response that starts with `header`; run it with `inTurns`. Keep the versions pinned until the last chunk is read. */

@@ -8,7 +8,10 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 const MAX_WAIT_MS = 3000;
 const POLL_MS = 20;
 
-/** Rejects with GrpcError early enough for the client to learn the reason, and to ask another member. */
+/**
+ * Waits until this member has caught up after its restart. Rejects with GrpcError well before the call's deadline, so
+ * that the client can try another member.
+ */
 export async function untilResumed(
   node: Node,
   clock: Clock,

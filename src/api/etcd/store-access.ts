@@ -81,7 +81,7 @@ export class StoreAccess {
     return this.whenReady(call, needs, () => {});
   }
 
-  /** As `whenReady`, with the rights that the keys of a request need. */
+  /** Waits for a linearizable read, checks the caller's permissions for `keys`, then runs `handle`. */
   authorize<R>(call: StoreCaller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
     return this.whenReady(call, this.#rights.needsOfKeys(keys), handle);
   }
@@ -110,7 +110,7 @@ export class StoreAccess {
     });
   }
 
-  /** Resolves when the applied state may be read, however old it is. Rejects if the caller lacks a right. */
+  /** Resolves when a serializable (possibly stale) read may be served. Rejects if the caller lacks a permission. */
   async local(call: StoreCaller, needs: RequiredPermissions): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
@@ -125,8 +125,9 @@ export class StoreAccess {
   }
 
   /**
-   * Returns a function with which any member gets the result of `answerer`, which runs at the leader: the fields of a response
-   * after its header. The function rejects with GrpcError, also if the caller lacks a right.
+   * Registers `answerer` to run on the leader, and returns a function that calls it from any member. That function
+   * resolves to the encoded response without its header. It rejects with GrpcError, also if the caller lacks a
+   * permission.
    */
   atLeader(
     path: string,
@@ -159,7 +160,10 @@ export class StoreAccess {
     };
   }
 
-  /** For an answerer of `atLeader`: proposes a command without routing ids, and resolves when it is applied. Rejects with GrpcError. */
+  /**
+   * Proposes a command directly, without retry ids, and resolves when it is applied. Call it only on the leader.
+   * Rejects with GrpcError.
+   */
   async writeAsLeader(content: CommandContent): Promise<void> {
     const outcome = await this.#node.execute({ ...content, request: null, routed: null } as Command);
     if (outcome.kind === "unknown") throw etcdError("request timed out");
@@ -177,8 +181,8 @@ export class StoreAccess {
   }
 
   /**
-   * Writes like `write`, but `respond` encodes the response. It must read `long` synchronously or under a pin. May
-   * throw GrpcError.
+   * Commits a write, and lets `respond` encode the response. `long` is a large result that still refers to the store,
+   * so `respond` must read it synchronously or pin its revision. May throw GrpcError.
    */
   apply<R>(
     call: StoreCaller,
@@ -201,7 +205,10 @@ export class StoreAccess {
       : this.#routeRetry(write, routed, sinceRevision);
   }
 
-  /** Like `write`, for callers with other responses than etcd's. Rejects with GrpcError only if nothing was proposed. See Writer. */
+  /**
+   * Routes a write to the leader and resolves to the raw outcome, for APIs other than etcd's. Rejects with GrpcError
+   * only if nothing was proposed. Writer documents `needsLeadership`.
+   */
   route(call: StoreCaller, command: Command, needsLeadership: boolean): Promise<RoutedOutcome> {
     const needs = this.#rights.needsOf(command);
     return this.#route({ call, command, needs, needsLeadership, user: "", use: (outcome) => outcome });

@@ -12,7 +12,10 @@ export interface SuppliedRetryIds {
   readonly routed: RoutedCall | null;
   /** The only user who may use these ids, or "" for any user. */
   readonly user: ByteString;
-  /** See ClientCall. */
+  /**
+   * The revision used to check that a retried write's deduplication record still exists (see ClientCall). null skips
+   * that check.
+   */
   readonly sinceRevision: number | null;
 }
 

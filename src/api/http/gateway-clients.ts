@@ -1,6 +1,7 @@
 /**
- * The clients with which the JSON gateway calls its own process. Each request has one to itself, so that a slow reader holds up no other.
- * The next request of the same connection takes it over, because a new one costs more than most calls.
+ * A pool of the gRPC clients with which the JSON gateway calls its own process. Each HTTP request has its own client,
+ * so that a slow reader blocks no other request. The connection's next request reuses the client, because creating one
+ * costs more than most calls.
  */
 import { GrpcClient } from "../../net/grpc/client/client.ts";
 import { memoryConnection } from "../../net/grpc/memory-socket.ts";

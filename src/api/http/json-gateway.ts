@@ -66,7 +66,7 @@ const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
  */
 const queue = new TurnQueue();
 
-/** The memory reserved while the start of a possibly large response waits to be encoded. It allows 64 such calls at a time. */
+/** The bytes reserved from `responseMemory` by a call whose response may be large, until its first chunk is encoded. */
 const EXPECTED_BYTES = 1024 * 1024;
 const responseMemory = new MemorySemaphore({
   totalBytes: 64 * EXPECTED_BYTES,
@@ -83,7 +83,7 @@ const NO_WEBSOCKETS = new GrpcError(
   "WebSockets are not supported: send a POST to this path and read its lines, or use gRPC",
 );
 
-/** `serve` serves a new connection with gRPC. */
+/** Returns the gateway's HTTP handler. `serve` attaches an in-memory connection to this process's gRPC server. */
 export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandler {
   return async (request) => {
     const method = METHOD_BY_PATH.get(request.target.replace(/\?.*/, "").replace("/v3beta/", "/v3/"));
@@ -142,8 +142,8 @@ async function call(
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
-  // Only an endless call is cancelled when an HTTP/1 client half-closes, because `nc` does that right after its
-  // request.
+  // Treat an HTTP/1 half-close as cancellation only for calls that never end, such as Watch. `nc` half-closes right
+  // after its request, and still expects the response.
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
@@ -265,7 +265,7 @@ function methodOf(name: string): protobuf.Method {
   return methodIn(root.resolveAll(), service, method);
 }
 
-/** Returns the requests of a body, each with its prefix. Throws GrpcError if one of them is invalid. */
+/** Converts a JSON body to length-prefixed gRPC messages. Throws GrpcError if a request is invalid. */
 function encode({ name, resolvedRequestType, requestStream }: protobuf.Method, body: Buffer): Buffer {
   try {
     const messages = encodeJson(defined(resolvedRequestType, `${name} has no request`), body);

@@ -10,7 +10,7 @@ import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { invalid } from "../../base/received.ts";
 import { parseJsonSequence, type Json } from "./json-text.ts";
 
-/** The types of numbers that proto/ uses. */
+/** The value range of each integer type used in proto/. */
 const RANGES: Readonly<Record<string, readonly [min: bigint, max: bigint]>> = {
   int32: [-(2n ** 31n), 2n ** 31n - 1n],
   uint32: [0n, 2n ** 32n - 1n],
@@ -114,7 +114,10 @@ function writeInteger({ id, repeated, partOf }: protobuf.Field, value: bigint): 
   writer.integer(integerTag(id));
 }
 
-/** Accepts line breaks, which the command `base64` writes. A space is more likely a "+" that was taken for part of a URL. */
+/**
+ * Decodes base64. Line breaks are accepted, because the `base64` command writes them. Spaces are rejected: they are
+ * probably a "+" corrupted by URL decoding.
+ */
 function bytesOf(json: Json, path: string): Uint8Array {
   const problem = `${path} must be base64`;
   if (json.kind !== "string") throw invalid(problem);

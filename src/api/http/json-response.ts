@@ -33,7 +33,7 @@ export interface JsonResponsesParts {
   readonly hold: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
   readonly onDelayed?: () => void;
-  /** Runs `work` when there is time for it. */
+  /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly inTurn: <R>(work: () => R) => Promise<R>;
 }
 

@@ -8,8 +8,8 @@ export type Json =
   | { readonly kind: "true" | "false" | "null" };
 
 /**
- * Enough for transactions with 2000 operations. JSON of 4 MB with nothing but small objects would stop the process for longer than followers
- * wait for a heartbeat, before it is known whether the client has any rights.
+ * The maximum number of JSON values in a request, enough for a transaction of 2000 operations. Without it, an
+ * unauthenticated client could block the process past the election timeout with 4 MB of small objects.
  */
 const MAX_ELEMENTS = 10_000;
 

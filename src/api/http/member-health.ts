@@ -11,13 +11,13 @@ import type { StandbyState } from "../../net/wire/wire.ts";
 import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
 
-/** How long a probe retries its read, so that a leader change does not fail the probe. */
+/** How long an HTTP health check retries its linearizable read, so that a leader change does not fail the check. */
 const READ_MS = 5000;
 const RETRY_MS = 50;
 
 /**
- * How long a takeover stays in the health report. The former source's machines disappear, and polling them slows
- * `raftkv check`.
+ * How long the health report mentions that this standby has taken over. The time is limited because `raftkv check`
+ * polls the former source cluster, which is slow once its machines are gone.
  */
 const TAKEN_OVER_MS = 7 * 24 * 3_600_000;
 

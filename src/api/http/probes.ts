@@ -53,7 +53,7 @@ export async function isServing(source: Pick<HealthSource, "problems">): Promise
 const NOT_TAKEN_OVER = "this cluster has not taken over from its source";
 const BEHIND = "this member has not caught up since its start";
 
-/** etcd has no such checks, so they are listed only when they fail. */
+/** The names of two /readyz checks that etcd lacks. To match etcd's output, they are listed only when they fail. */
 const STANDBY = "standby";
 const WRITE = "write";
 
@@ -84,7 +84,7 @@ export function probes(source: HealthSource): ReadonlyMap<string, ProbeHandler> 
   };
   return new Map([
     ["/health", (query) => health(source, query)],
-    // A restart does not help a member that waits for its cluster, so it is alive.
+    // /livez always passes, because a restart does not help a member that is waiting for its cluster.
     ...probeHandlersOf("livez", { serializable_read: () => null }, { problems: () => [] }),
     ...probeHandlersOf("readyz", ready, source),
   ]);

@@ -7,7 +7,7 @@ import type { ConfigurationChange } from "../../engine/raft/configuration.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { parseStamp } from "../../engine/kv/history/author.ts";
 
-/** A change of members or a transfer that takes effect later than this has no known author. */
+/** How long the author of a membership change with an unknown outcome is remembered, in case the change commits later. */
 const REQUEST_MS = 60_000;
 
 export type Author = Pick<JournalEvent, "user" | "address">;
@@ -28,7 +28,7 @@ export class Audit {
     this.#clock = clock;
   }
 
-  /** Runs `attempt`. If that has an effect, its event gets the author. */
+  /** Runs `attempt`, and remembers `author` meanwhile, so that the resulting journal event names the client that requested it. */
   async requested<Outcome extends { readonly kind: string }>(
     subject: Subject,
     author: ByteString,

@@ -1,7 +1,7 @@
 /** The texts that both a member and the merge of journals write. */
 import type { JournalEvent } from "../../net/wire/wire.ts";
 
-/** Why a leader was needed. A new leader knows the first five, and the others are in the journal of the former leader. */
+/** The causes of an election. The new leader can observe the first five; the others come from the former leader's journal. */
 const ELECTION_CAUSES = {
   start: "it knew no leader since its start",
   gone: "the former leader's port was closed",

@@ -11,7 +11,7 @@ import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { epochSeconds } from "../../base/observability/metrics.ts";
 
-/** The kinds of the timeline, each with its name in a ClusterEvent if it has one. */
+/** The journal event kinds shown in the cluster's timeline, mapped to their ClusterEvent kind, or null if there is none. */
 const TIMELINE_KINDS: Readonly<Record<string, ClusterEvent["kind"] | null>> = {
   started: "restarted",
   stopped: "unreachable",

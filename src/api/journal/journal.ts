@@ -17,7 +17,7 @@ const MAX_TEXT_LENGTH = 1000;
 const SUMMARY_PAUSE_MS = 300_000;
 const MAX_SUMMARY_MS = 3_600_000;
 const MAX_SUMMARIES = 1000;
-/** How long the count of a summary may be unsaved. */
+/** The delay before updated repeat counts of events are written to the journal file. */
 const SAVE_SUMMARIES_MS = 10_000;
 
 export interface NewEvent extends Partial<Omit<JournalEvent, "member">> {
@@ -53,7 +53,7 @@ export class Journal {
     this.#parts = parts;
   }
 
-  /** Until this is called, events stay in memory. `onLoaded` gets those of earlier runs. */
+  /** Loads the journal file and starts saving events to it. `onLoaded` receives the events from before this process started. */
   open(fs: FileSystem, path: string, onLoaded: (earlier: readonly JournalEvent[]) => void): void {
     const { clock, log } = this.#parts;
     const load = ({ records, isDamaged }: Records): void => {

@@ -30,7 +30,7 @@ const CRASH_TEXTS: Readonly<Record<string, string>> = {
 /** A mutable copy of an event, to which later events can add details. */
 type Incident = { -readonly [Field in keyof JournalEvent]: JournalEvent[Field] };
 
-/** Returns the oldest event first. */
+/** Merges the members' journals into one list of incidents, oldest first. */
 export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): readonly JournalEvent[] {
   const copies = new Map<string, JournalEvent>();
   for (const event of journals.flat()) {
@@ -162,7 +162,8 @@ function mergeIntoOutage(open: Incident, later: Incident): boolean {
   if (open.kind === "paused") return later.kind === "unreachable" && later.timeMs < open.lastMs;
   if (open.kind === "noLeader")
     return later.kind === "unreachable" && isClose && complete({ ...PARTITION, id: later.id });
-  // A member whose disk is full cannot record its stop, but has shared it.
+  // Ignore a "crash" after a known stop. A member with a full disk sends its stop event to peers but cannot save it,
+  // and so reports a crash at its restart.
   if (later.kind === "crashed") return open.kind === "stopped" || open.kind === "failed";
   return later.kind === "unreachable" || later.kind === "noLeader";
 }
@@ -174,7 +175,7 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
   /** The events since the last election that could have ended a leadership. */
   let losses: JournalEvent[] = [];
   for (const event of events) {
-    // The member still led, so its earlier transfers have failed.
+    // The member was still leader at this event, so its earlier leadership transfers failed and explain no election.
     if (event.kind === "resigned" || event.kind === "stopped")
       losses = losses.filter(({ member, cause }) => member !== event.member || cause !== "requested");
     if (causeOfLoss(event) !== null) losses.push(event);
@@ -182,7 +183,7 @@ function explainElections(events: readonly Incident[]): readonly JournalEvent[] 
     const leader = event.formerLeader ?? (former?.term === event.term - 1 ? former.member : undefined);
     const loss = losses.find((each) => each.member === leader && explains(each, event));
     if (loss !== undefined) {
-      // A crash that no other member has noticed has the time of the next start.
+      // A crash that no peer noticed is dated at the restart, so it cannot show how long there was no leader.
       if (loss.kind !== "crashed" || loss.cause !== "") event.leaderlessMs ??= event.timeMs - loss.timeMs;
       if (wasMissed(loss, event))
         event.leaderlessMs = Math.max(event.leaderlessMs ?? 0, event.timeMs - loss.timeMs);

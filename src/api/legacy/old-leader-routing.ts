@@ -39,7 +39,10 @@ interface TrackedWrite {
 
 const NO_REFUSAL = { refusal: null, rightsIndex: 0, committed: null } as const;
 
-/** As `createRouting`. A write that an old leader refuses rejects with that GrpcError. */
+/**
+ * Creates write routing that also works with a leader of release 0.1. If such a leader refuses a write, the write
+ * rejects with its GrpcError.
+ */
 export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Routing {
   const link = new OldLeaderLink(parts, connect);
   const { writes, leaderRequests, forwardHandler } = createRouting({ ...parts, link });
@@ -79,7 +82,7 @@ class OldLeaderLink implements LeaderLink {
     this.#ids = new CallIds(parts.routerId + 1);
   }
 
-  /** Gives the write its ids, as a frontend does, to recognise it in `forward`. */
+  /** Routes a write after assigning it retry ids, by which `forward` finds the write's original caller. */
   async write(writes: Routing["writes"], command: Command, writer: Writer): Promise<WriteOutcome> {
     const ids = command.routed ?? this.#ids.next();
     const key = formatCallIds(ids);

@@ -24,7 +24,7 @@ import { METHODS } from "../../net/methods.ts";
 /** The response without its header, the leader's refusal, or what is known of a call without an answer. */
 export type OldReply = Buffer | GrpcError | NoReplyCause;
 
-/** Keeps the receiver from passing the call on again. */
+/** Metadata that marks a call as forwarded, so that the receiving member does not forward it again. */
 const FORWARDED_HEADER = "raftkv-passed";
 
 /** Statuses that leave a write's outcome unknown. Release 0.1 returns "leader changed" for a write that may still commit. */

@@ -30,7 +30,7 @@ import type { QuotaUsage } from "./quota-usage.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
-/** A member that takes longer is reported as silent. */
+/** The timeout for fetching another member's limit usage. A member that exceeds it is listed in `silentMembers`. */
 const MEMBER_TIMEOUT_MS = 1000;
 
 const ROOT: RequiredPermissions = () => ["root"];
@@ -131,7 +131,7 @@ function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): Mea
   };
 }
 
-/** Resolves to null if the member does not answer. */
+/** Fetches the limit usage of the member at `address`. Resolves to null if it does not answer. */
 async function statusesAt(
   authenticator: Authenticator,
   address: string,

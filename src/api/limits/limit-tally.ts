@@ -13,7 +13,7 @@ import {
 } from "../../engine/kv/limits.ts";
 import type { Clock } from "../../base/clock.ts";
 
-/** Each message about a quota or a rate is logged at most once in this time. */
+/** The minimum interval between repeats of a warning about one quota or rate limit. */
 const LOG_INTERVAL_MS = 10_000;
 /** A limit counts as reached for this long, which bridges the pauses of a client that retries. */
 const RECENT_MS = 60_000;
@@ -37,7 +37,7 @@ interface Counts {
 }
 
 export class LimitTally {
-  /** Returns how much of a rate the callers of this member use; null if that is not known. The enforcement of rates sets it. */
+  /** Returns how much of a rate limit this member's callers use, or null if unknown. The rate limiter installs this callback. */
   rateUse: (limit: Limit, rate: Rate) => number | null = () => null;
   readonly #limits: () => readonly Limit[];
   readonly #log: Logger;
@@ -71,18 +71,18 @@ export class LimitTally {
     );
   }
 
-  /** Logs a call that has reached a rate, and is refused because too many calls wait. */
+  /** Logs that a call was refused because too many calls are already queued behind a rate limit. */
   overflowed(limit: Limit, rate: Rate): void {
     const { overflowLog } = this.#countFor(limit, rate);
     this.#warn(limit, rate, overflowLog, "a limit has too many waiting calls: further ones are refused");
   }
 
-  /** Returns the count since this member has started, or since the limit was changed. */
+  /** Returns how many calls have hit a limit since this member started or the limit was last changed. */
   countOf(limit: Limit, measure: Measure): number {
     return this.#countsOf(limit)[measure]?.reached ?? 0;
   }
 
-  /** Returns whether one of these measures has recently refused or delayed a call. A change of its limit ends that. */
+  /** Returns whether a limit on one of `measures` has recently refused or delayed a call. Changing a limit resets its history. */
   isEnforcing(measures: readonly Measure[]): boolean {
     const sinceMs = this.#clock.nowMs() - RECENT_MS;
     return this.#limits().some((limit) => {
@@ -164,7 +164,7 @@ function nameText({ name }: LimitSubject): string {
     : text;
 }
 
-/** Returns the subject for an error, which clients print as it is. */
+/** Describes the user or key prefix that a limit applies to, escaped for use in an error message. */
 export function subjectText(subject: LimitSubject): string {
   if (subject.name === "") return "all keys";
   const quoted = printable(JSON.stringify(nameText(subject)));

@@ -43,7 +43,10 @@ export class QuotaGate implements ProposalGate {
   #limits: readonly Limit[] = [];
   #withQuotas: readonly Limit[] = [];
   readonly #inFlight = new Set<Effect>();
-  /** What the writes in flight can add under a limit. Cleared when one of them ends, or the store changes. */
+  /**
+   * A cache of the keys and bytes that in-flight writes may add under each quota. Cleared when a write ends or the
+   * store changes.
+   */
   readonly #reserved = new Map<Limit, Growth>();
   #reservedRevision = 0;
 

@@ -35,7 +35,7 @@ export class QuotaUsage {
     return sum?.counting === null ? sum.bytes : null;
   }
 
-  /** Follows changes of the limits, and takes a step of a first count. Returns whether more steps are needed. */
+  /** Picks up changed quotas, and advances the initial scan that sums a prefix's bytes. Returns whether more steps are needed. */
   step(): boolean {
     const { store, clusterInfo, isApplying } = this.#machine;
     // Start no scan while an entry is partly applied: neither the scan nor the listener would see its changes so far.

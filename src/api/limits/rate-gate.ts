@@ -1,6 +1,6 @@
 /**
  * Holds a call back from its handler until its rate limits allow it. A rejected call has therefore had no effect, and a
- * waiting call uses no event-loop time and no serving memory (net/grpc/README.md).
+ * waiting call uses no event-loop time and none of the memory budget for active calls (net/grpc/README.md).
  */
 import type { Authorizer } from "../../auth/rights.ts";
 import { failedReply } from "../../leader-proxy/frontend-reply.ts";
@@ -31,8 +31,8 @@ import { CALL_OVERHEAD_BYTES } from "../../net/grpc/server/call-memory.ts";
  */
 const MAX_WAITING_BYTES = 64 * 1024 * 1024;
 /**
- * Each rate limit may queue about this much even then, so that one flood cannot take all slots. The total is capped at
- * twice `MAX_WAITING_BYTES`.
+ * The request bytes that each rate limit may queue even when MAX_WAITING_BYTES is used up, so that a flood on one limit
+ * cannot starve the others. The total is capped at twice MAX_WAITING_BYTES.
  */
 const RESERVED_BYTES = 4 * 1024 * 1024;
 

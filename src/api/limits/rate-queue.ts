@@ -15,14 +15,20 @@ import type { Clock, Timer } from "../../base/clock.ts";
 const BURST_MS = 200;
 
 /**
- * A call may overtake one that has waited up to this much longer at another member. Reports are too infrequent for a
- * stricter order.
+ * A call may overtake one that has waited up to this much longer at another member. Members exchange their queue states
+ * too rarely for a stricter order.
  */
 const OVERTAKING_MS = 150;
-/** A call that costs more than this much refill time never overtakes. Otherwise all members would admit such a call at once. */
+/**
+ * A call whose tokens take longer than this to refill never overtakes older calls at other members. Otherwise every
+ * member would admit such an expensive call at the same time.
+ */
 const LARGE_CALL_MS = 100;
 
-/** Calls of at least this size are spaced by half their refill time, even in a burst, so that they do not stall other clients. */
+/**
+ * After a call of at least this size, the next call waits half the time needed to refill its tokens, even if the bucket
+ * has more. A burst of large calls would stall other clients.
+ */
 const SPACED_BYTES = 256 * 1024;
 const MAX_SPACE_MS = 25;
 
@@ -30,8 +36,8 @@ const MAX_SPACE_MS = 25;
 const REPORT_LIFE_MS = 300;
 
 /**
- * The most concurrent responses of unknown size. One stops counting after UNMEASURED_MS, as its client may have stopped
- * reading.
+ * The maximum number of admitted calls whose response size is not known yet. A call stops counting after
+ * `UNMEASURED_MS`, because its client may have stopped reading.
  */
 const MAX_UNMEASURED = 4;
 const UNMEASURED_MS = 1000;
@@ -40,8 +46,8 @@ const UNMEASURED_MS = 1000;
 const USE_SECONDS = 3;
 
 /**
- * 2: a range deletion, 1: a key deletion, 0: other calls. Deletions clean up after a flood, so they may overtake with
- * up to half the rate.
+ * A call's priority in a rate limit's queue: 2 for a range deletion, 1 for a key deletion, 0 otherwise. Deletions clean
+ * up after a flood of writes, so they may skip the queue, using up to half of the allowed rate.
  */
 export type Priority = 0 | 1 | 2;
 
@@ -54,7 +60,7 @@ export interface Waiter {
   passed(spent: number): void;
 }
 
-/** What a member tells the others about one rate. */
+/** A member's usage of one rate limit, which it sends periodically to the other members. */
 export interface RateUse {
   /** The amount spent since the member's last report. Negative if more was refunded. */
   readonly spent: number;
@@ -178,7 +184,7 @@ export class RateQueue {
       for (const old of this.#used.keys()) if (old < second - USE_SECONDS) this.#used.delete(old);
   }
 
-  /** What the callers of this member have used per second lately. */
+  /** The average amount per second that this member's callers have recently charged to this rate limit. */
   get use(): number {
     const second = Math.floor(this.#clock.nowMs() / 1000);
     let sum = 0;
@@ -244,8 +250,8 @@ export class RateQueue {
   }
 
   /**
-   * Returns how much of the allowance is left to members with lower ids at which calls wait. Without it, all would spend the same
-   * allowance at the same moment, and their calls would pass in waves.
+   * Returns the tokens, in milliseconds of refill time, to leave for members with lower ids that also have waiting
+   * calls. Otherwise all members would spend the same tokens at once, and calls would pass in waves.
    */
   #leftToOthersMs(nowMs: number): number {
     let [waiting, lower] = [1, 0];

@@ -1,4 +1,4 @@
-/** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
+/** Exchanges rate limit usage between members. The reports bypass the Raft log, and a lost one is not resent. */
 import type { PeerAddress } from "../../base/config/peers.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { sendUnaryRequest } from "../../net/grpc/server/unary-call.ts";
@@ -11,7 +11,10 @@ import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
 const RPC = services.KeyValueStore.ReportRates;
 
-/** The most outstanding reports per member. A paused member would process its backlog at once, and incur a false debt. */
+/**
+ * The most unanswered usage reports per member. A paused member would later charge its whole backlog to its token
+ * buckets at once, and delay calls needlessly.
+ */
 const MAX_UNANSWERED = 10;
 const TIMEOUT_MS = 30_000;
 

@@ -41,7 +41,10 @@ export class RateReservation {
     return this.#waiting?.queue.queueLengthFor(this.#waiting) ?? 0;
   }
 
-  /** Returns true if the call may be served now. Otherwise `onPassed` follows, unless the call leaves. */
+  /**
+   * Charges the call to each of its rate limits. Returns true if it may run now. Otherwise it is queued, and `onPassed`
+   * runs once it is admitted.
+   */
   enter(onPassed: () => void): boolean {
     for (
       let charge = this.#remainingCharges.shift();
@@ -80,7 +83,7 @@ export class RateReservation {
     return true;
   }
 
-  /** Reports that the call is refused because too many calls wait. */
+  /** Logs that the call is refused because its rate limit's queue is full. */
   overflowed(): void {
     const { queue } = this;
     if (queue !== null) this.#parts.tally.overflowed(queue.limit, queue.rate);

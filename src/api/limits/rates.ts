@@ -7,17 +7,17 @@ import type { LimitTally } from "./limit-tally.ts";
 import { RateReservation, type Charge } from "./rate-reservation.ts";
 import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
 
-/** The least time between two reports. A member whose rates have no calls sends none. */
+/** The minimum interval between usage reports to the other members. A member without rate-limited calls sends none. */
 const REPORT_MS = 50;
 
 export interface NamedUse extends RateUse {
-  /** The rate and the subject of its limit. */
+  /** Identifies the rate limit: its measure, such as "writesPerSecond", and its user or prefix. */
   readonly name: ByteString;
 }
 
 export interface RatesParts extends QueueMember {
   readonly tally: Pick<LimitTally, "reached" | "overflowed">;
-  /** Sends a report to the other members. It may be lost. */
+  /** Sends this member's rate limit usage to the other members. Delivery is not guaranteed. */
   readonly tell: (uses: readonly NamedUse[]) => void;
 }
 
@@ -32,7 +32,7 @@ function nameOf(limit: Limit, rate: Rate): ByteString {
 }
 
 export class Rates {
-  /** Whether no limit has a rate. */
+  /** Whether no rate limit is configured. */
   isEmpty = true;
   readonly #parts: RatesParts;
   #limits: readonly Limit[] = [];
@@ -83,12 +83,12 @@ export class Rates {
     return new RateReservation(charges, this.#parts);
   }
 
-  /** Returns what the callers of this member use per second; null for an unknown rate. */
+  /** Returns this member's usage per second of a rate limit, or null if that limit does not exist. */
   useOf(limit: Limit, rate: Rate): number | null {
     return this.#byName.get(nameOf(limit, rate))?.queue.use ?? null;
   }
 
-  /** Takes the report of another member. */
+  /** Charges another member's reported usage to the local token buckets. */
   receiveReport(member: number, uses: readonly NamedUse[]): void {
     for (const use of uses) this.#byName.get(use.name)?.queue.receiveReport(member, use);
   }

@@ -25,10 +25,16 @@ export interface RequestCost {
 
 type Store = StateReader["store"];
 
-/** `etcdctl endpoint health` reads the missing key "health", and Kubernetes reads "/registry/health". A delay would fail these checks. */
+/**
+ * Health check keys, whose reads are exempt from rate limits while the key is missing. `etcdctl endpoint health` reads
+ * "health", and Kubernetes reads "/registry/health"; a delay would fail these checks.
+ */
 const HEALTH_KEY = /(?:^|\/)health$/;
 
-/** Returns a call's cost under one rate, or null if that is its response size. `within` is null for a per-user limit. */
+/**
+ * Returns a call's charge against one rate limit, or null if that depends on its response size. `within` is the limit's
+ * key range, or null for a per-user limit.
+ */
 export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange | null): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
@@ -54,7 +60,10 @@ function overlap(a: KeyRange, b: KeyRange): boolean {
   return (a.end === null || b.start < a.end) && (b.end === null || a.start < b.end);
 }
 
-/** `visible` has the ranges that the caller of a filtered read may see; null: all. */
+/**
+ * Lists the reads and writes to charge for a request. For a read whose results are filtered by permission, `visible`
+ * holds the ranges that the caller may see; null means all.
+ */
 export function requestCostOf(
   { operation, isFiltered }: KeyAccess,
   store: Store,

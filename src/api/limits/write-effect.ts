@@ -11,7 +11,7 @@ import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
 /** At most this many deleted keys are credited to one write, because scanning more would stall the leader. */
 const MAX_CREDITED_KEYS = 10_000;
-/** Comparisons that take more steps are not evaluated. Then both branches count. */
+/** The most steps spent predicting which branch a transaction takes. Beyond that, both branches count against the quota. */
 const MAX_STEPS = 4;
 
 export type Growth = Record<Quota, number>;
@@ -23,7 +23,7 @@ export interface Effect {
   readonly compared: KeyRange[];
 }
 
-/** Returns the effect of all branches together. */
+/** Returns every key that a command may put, delete or compare, whichever transaction branches run. */
 export function possibleEffect(command: Command): Effect {
   if (command.kind === "operation") return effectOf([command.operation]);
   const effect = effectOf([]);

@@ -21,7 +21,7 @@ const SAMPLES = 200;
 /** A call of at least this size is always counted, because counting is cheap compared with serving it. */
 const LARGE_BYTES = 32 * 1024;
 
-/** How many rows the tables of recent seconds keep. Older seconds keep OLD_ROWS. */
+/** The load tables of the last `seconds` seconds keep up to `rows` rows each. Older tables are cut to OLD_ROWS. */
 const RECENT = { seconds: 6, rows: 256 };
 const OLD_ROWS = 64;
 
@@ -75,7 +75,7 @@ export class Accounting {
     return { windowMs, tables };
   }
 
-  /** Adds the seconds that have ended since the last call to `tables`. The last call also adds the present second. */
+  /** Adds the load of all finished seconds not yet collected to `tables`. With `isLast`, also adds the current second. */
   collect(tables: LoadTables, isLast: boolean): void {
     for (const second of this.#seconds) {
       if (second.isCollected || (second.tables === this.#current && !isLast)) continue;

@@ -10,7 +10,7 @@ import type { FinishedCall } from "./finished-calls.ts";
 import { commonLength } from "./prefix-table.ts";
 import { MAX_USES, type KeyUse } from "./key-uses.ts";
 
-/** These are weights, not measurements. A unit stands for about a microsecond of one member. */
+/** The weights for estimating a call's cost. One unit is roughly a microsecond of one member's time. */
 export const COST = {
   call: 10,
   /** Per write, which every member logs and applies. */
@@ -52,7 +52,10 @@ export function loadOfCall(finished: FinishedCall, uses: readonly KeyUse[]): Loa
   return load;
 }
 
-/** Divides the figures of a call among its operations. A transaction counts as one call in each directory that it uses. */
+/**
+ * Divides a call's load among the key prefixes of its operations. A transaction counts as one call in each key
+ * directory, such as /registry/pods/, that it touches.
+ */
 export function loadByPrefix(
   load: LoadCounters,
   uses: readonly KeyUse[],

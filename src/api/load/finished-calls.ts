@@ -18,13 +18,13 @@ export interface CallingClient {
 }
 
 /**
- * A call of a client that has ended, or a step of a stream that goes on. It is valid only until the listener returns, because the
- * object is used again. The fields cost nothing; the functions do work.
+ * A finished client call, or one request or event batch on an open stream. The object is reused, so it is valid only
+ * until the listener returns. Its fields are cheap to read; its methods compute their results.
  */
 export interface FinishedCall {
   /**
    * "call": a call has ended. "request": a stream has served a message, such as a renewal or a new watch. "events": a watch has sent
-   * changes. The "call" of a stream has the stream's whole time and sizes, which include those of its steps.
+   * changes. The "call" of a stream has the stream's whole time and sizes, which include those already reported as "request" or "events".
    */
   readonly kind: "call" | "request" | "events";
   /** "/package.Service/Method" */

@@ -52,7 +52,10 @@ export function roundLoad(load: LoadFigures, isEstimate: boolean): LoadFigures {
   };
 }
 
-/** Returns the rows with the highest cost, in that order. Lagging watches cost little, so their rows may take a quarter of the places. */
+/**
+ * Returns the `limit` costliest rows, highest first. Up to a quarter go to rows with lagging watches, which would
+ * otherwise rank too low to be shown.
+ */
 export function costliestRows<R extends { readonly load: LoadFigures }>(
   rows: readonly R[],
   limit: number,

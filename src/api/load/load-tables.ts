@@ -37,7 +37,7 @@ export class LoadTables {
     this.prefixes.addAll(other.prefixes);
   }
 
-  /** Adds what `raw` has returned at some member. */
+  /** Adds the load tables that a member has exported with `raw`. */
   addRaw(tables: WireLoadTables): void {
     this.total.add(tables.total);
     for (const name of ["clients", "hosts"] as const) {
@@ -59,7 +59,7 @@ export class LoadTables {
     this.prefixes.shrink(prefixRows);
   }
 
-  /** Returns the tables for adding up. The rows of prefixes do not overlap. */
+  /** Exports the tables in a form that can be summed with other members' tables: prefix rows do not overlap. */
   raw(): WireLoadTables {
     this.shrink(SENT_ROWS);
     const rows = this.prefixes

@@ -44,7 +44,10 @@ export class PrefixTable {
     const rows = this.rows();
     const least = Math.max(Number.MIN_VALUE, totalLoadOf(rows).cost / count);
     const kept = new Map<ByteString, PrefixRow>();
-    /** Returns the load of these rows that is too light to be kept. */
+    /**
+     * Merges the rows from `start` to `end` by common prefix, and keeps those costly enough. Returns the leftover load
+     * for the parent prefix.
+     */
     const fold = (start: number, end: number): PrefixRow | null => {
       let row = rows[start] ?? null;
       if (row !== null && end - start > 1) {

@@ -21,7 +21,7 @@ const MIN_SIBLING_SHARE = 0.01;
 /** The minimum shares that a nested row must have of its parent's load and of the total load. */
 const MIN_SHARE_OF_PARENT = 0.25;
 const MIN_SHARE_OF_TOTAL = 0.05;
-/** A prefix without separators grows as long as it keeps this share of its load. */
+/** A longer prefix is shown in place of a shorter one if it covers at least this share of the shorter one's load. */
 const NEARLY_ALL = 0.9;
 
 const SEPARATOR = /[/:._|#-]$/;
@@ -89,7 +89,7 @@ function childrenOf({ prefix, rows }: Group): readonly Group[] {
   ];
 }
 
-/** Groups keys without slashes by how they begin after `start`. All of them are equal up to `equal`. */
+/** Groups keys without slashes by the word that begins at offset `start`. All keys share their first `equal` bytes. */
 function stemsOf(rows: readonly PrefixRow[], start: number, equal: number): readonly Group[] {
   return [...byByteAt(rows, equal)].flatMap((same) => {
     const stem = stemOf(same);

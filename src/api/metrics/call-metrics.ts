@@ -81,7 +81,10 @@ function isWrite({ frontend, name }: Declaration): boolean {
   return frontend === "write" || frontend === "queued" || name.startsWith("Put");
 }
 
-/** Returns null for polls, and for streams and blocking calls, which every restart interrupts. */
+/**
+ * Classifies a method for the call counters. Returns null for those left out: peer calls, status polls, and streams and
+ * blocking calls, which every restart interrupts.
+ */
 function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
   const method = METHODS.get(path);
   if (method === undefined || isBetweenServers(path) || isPoll(method)) return null;
@@ -92,7 +95,10 @@ function kindOf(path: string): (typeof CALL_KINDS)[number] | null {
 
 /** Counts the gRPC calls of a process. Of calls between servers it reports only the bytes, as etcd does. */
 export class CallMetrics {
-  /** Calls that have failed at frontends. Only `totals` has them, because frontends have metrics of their own. */
+  /**
+   * The number of failed calls that frontends have reported. It is in `totals` but not in /metrics, because frontends
+   * export their own.
+   */
   frontendErrors = 0;
   /** The listener for finished client calls. */
   finished: Pick<FinishedCalls, "ended"> | null = null;

@@ -32,7 +32,10 @@ export class SyncWatch {
     this.#clock = clock;
   }
 
-  /** The longest of the last fsyncs of the log, if half of them were slow or two very slow. Otherwise null: one may be a pause of the process. */
+  /**
+   * The longest recent log fsync if the disk counts as slow, else null. That takes half of them slow or two very slow,
+   * because a single outlier may be a process pause.
+   */
   get slowMs(): number | null {
     if (this.#haveSamplesExpired()) return null;
     const countAbove = (limitMs: number): number => this.#durationsMs.filter((ms) => ms > limitMs).length;

@@ -180,7 +180,10 @@ async function clusterStatus(
   };
 }
 
-/** Asks the servers, because a frontend that only routes knows no users. */
+/**
+ * Fetches the caller's permissions from any member, because a routing-only frontend has no user data. Falls back to the
+ * users saved on this machine.
+ */
 function whoAmI(
   { current, savedRightsOf }: FrontEndServiceOptions,
   call: CallContext,

@@ -158,7 +158,8 @@ export async function getValue(
   // Responses use this copy of the key, because `request.arg` would keep the whole request in memory until the client
   // reads.
   const key = parseKey(request.arg, limits);
-  // Without TLS, local reads always work, as clients of the original API expect.
+  // While this member's permissions may be stale, a LOCAL read must catch up too, but only on a TLS port. Plaintext
+  // clients of raft.proto expect LOCAL reads to work without a leader.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
     call.record.waitBeganMs = context.clock.nowMs();
     let readiness = await node.read();

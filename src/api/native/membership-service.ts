@@ -117,7 +117,7 @@ async function add(
   return nonVoter ? SUCCESS : promoteWhenCaughtUp(context, id, deadlineMs);
 }
 
-/** Returns why the present configuration has no place for the member; null if it has. */
+/** Returns why the member cannot be added to the current configuration, or null if it can. */
 function checkMember({ node, addresses }: MembershipContext, added: NewMember): Refusal | null {
   const { role, leaderId, configuration } = node.status();
   if (role !== "leader") return notLeader(leaderId);

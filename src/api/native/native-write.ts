@@ -25,7 +25,10 @@ export interface WriteContext {
   readonly requestTimeoutMs: number;
 }
 
-/** Serves a write of the service FrontEnd. As a frontend does, this member replaces any router ids of the client by its own. */
+/**
+ * Serves a FrontEnd write at any member. Deduplication ids in the request's `routed` field are replaced with this
+ * member's own.
+ */
 export function writeAnywhere(
   { access, requestTimeoutMs }: WriteContext,
   call: CallContext,

@@ -55,8 +55,9 @@ export function standbyState({ clusterInfo, store, auth }: StateReader, timeMs: 
   if (standby === null) return null;
   const { revision, compactedRevision } = store;
   const notes = decodeNotes(standby.notes);
-  // The standby's notes are frozen after a takeover, so creating this role records that the users were checked. Its
-  // name is unique to the takeover, because a later standby copies the role.
+  // After a takeover with possibly stale users, the operator confirms having checked them by creating this role,
+  // because the standby's notes can no longer change. The name is unique per takeover, because a later standby copies
+  // all roles.
   const role = `users-checked-${standby.agent.toString(36)}`;
   const isUnchecked = notes.isSourceLost && hasStaleUsers(notes) && !auth.roles.has(role);
   return {
@@ -75,7 +76,10 @@ export function continuedCluster({ clusterInfo: { standby } }: StateReader): { r
   return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
 }
 
-/** Rejects if the step would cut the members off from each other, or would not fit. */
+/**
+ * Validates a change from the standby's agent. Rejects if it enables authentication that would cut members off, or if
+ * its data exceeds the memory or disk space.
+ */
 async function admit(context: StandbyContext, step: StandbyStep, call: ServerCall): Promise<void> {
   const { machine, capacity, queue } = context;
   decodeNotes(step.notes);
@@ -103,7 +107,10 @@ async function admit(context: StandbyContext, step: StandbyStep, call: ServerCal
     );
 }
 
-/** Ends the alarms NOSPACE that name a member of a standby. The state machine refuses all data until then, also that of a load. */
+/**
+ * Disarms the NOSPACE alarms of a standby's members. While one is active, the standby refuses all data, even a fresh
+ * copy of its source.
+ */
 async function endQuotaAlarms({ machine, node, access }: StandbyContext, call: ServerCall): Promise<void> {
   const { isStandby, isOutOfSpace, alarms } = machine.clusterInfo;
   if (!isStandby || !isOutOfSpace) return;

@@ -20,7 +20,7 @@ export interface AdmissionContext {
   readonly node: Node;
   readonly members: Members;
   readonly authenticator: Authenticator;
-  /** Resolves to why no member is wanted at an address; null if one is. */
+  /** Resolves to the reason why no member should be added at an address, or to null if there is no objection. */
   readonly whyUnwanted: (address: string) => Promise<string | null>;
 }
 

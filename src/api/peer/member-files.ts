@@ -45,7 +45,7 @@ export function fetchValuesHandler(
   };
 }
 
-/** Returns the files of the member at `address`. */
+/** Returns a reader that fetches the data files of the member at `address` over gRPC. */
 export function remoteSource(
   dialer: Dialer,
   address: string,

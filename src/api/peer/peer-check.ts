@@ -63,7 +63,10 @@ export async function sendClaim(
   }
 }
 
-/** Rejects with RaftKvError if the server does not respond. */
+/**
+ * Asks a server whether it would accept this one as a peer under authentication. Rejects with RaftKvError if it does
+ * not respond.
+ */
 export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
   return callMemberOnce(authenticator.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

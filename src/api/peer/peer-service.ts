@@ -216,8 +216,8 @@ async function requireAtListedAddress(
 }
 
 /**
- * Refuses messages for another cluster or server. Two members may have two names of one address, and the sender would count this
- * server twice for a majority. Clients that know only the original contract name no recipient.
+ * Rejects messages meant for another cluster or server. If two members' addresses resolve to this server, the sender
+ * would otherwise count it twice in a quorum. Messages that name no recipient are accepted, for older clients.
  */
 export function checkRecipient(
   identity: Pick<ServerIdentity, "clusterId" | "serverId">,

@@ -4,7 +4,7 @@ import type { SeriesPoint } from "../../net/wire/wire.ts";
 /** The time between two samples. */
 export const STEP_MS = 5000;
 export const MINUTE_MS = 60_000;
-/** How long single steps are kept, in memory. */
+/** How long samples are kept in memory at full resolution. */
 export const RECENT_MS = 15 * MINUTE_MS;
 export const KEPT_MS = 24 * 60 * MINUTE_MS;
 const MAX_STEPS = 360;
@@ -50,7 +50,7 @@ export function bySteps(points: readonly SeriesPoint[], stepMs: number): Readonl
   return steps;
 }
 
-/** Divides a point evenly among the steps that it covers. The sums and the mean times stay the same. */
+/** Splits a point evenly into the STEP_MS intervals that it covers, preserving totals and mean latencies. */
 export function splitIntoSteps(point: SeriesPoint): readonly SeriesPoint[] {
   const length = Math.max(1, Math.round(((point.timeMs % STEP_MS) + point.durationMs) / STEP_MS));
   return Array.from({ length }, (_, at) => {

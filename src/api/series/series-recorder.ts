@@ -17,9 +17,12 @@ import {
 } from "./points.ts";
 import { SavedMinutes, type SavedMinutesParts } from "./saved-minutes.ts";
 
-/** A sample is taken this long after the end of its step, when the accounting has ended its second. */
+/** The delay between the end of a sampling interval and its sample, which lets the load accounting close its last second. */
 const DELAY_MS = 10;
-/** The longest duration of a step. A longer interval means that the process was paused, and leaves a gap in the series. */
+/**
+ * The longest duration of a sampling interval. A longer one means that the process was paused, and leaves a gap in the
+ * series.
+ */
 const MAX_STEP_MS = 2 * STEP_MS;
 
 /** Counts since the start of the process, and the present sizes. The histograms are copies. */
@@ -43,7 +46,7 @@ interface Sample extends CounterReading {
 export class SeriesRecorder {
   readonly minutes: SavedMinutes;
   readonly #parts: SeriesParts;
-  /** Each step with the time of the minute's record that includes it. */
+  /** The recent samples, each with the start time of the per-minute record that includes it. */
   readonly #recent: { readonly step: SeriesPoint; readonly minuteMs: number }[] = [];
   /** The sums of the present minute. */
   #minute: SeriesPoint | undefined;
@@ -59,7 +62,7 @@ export class SeriesRecorder {
     this.#beginStep(this.#sample());
   }
 
-  /** Resolves when the last step is saved, or cannot be saved soon. */
+  /** Takes a final sample. Resolves when it is saved, or saving has timed out. */
   stop(): Promise<void> {
     if (this.#step !== null) {
       this.#step.timer.cancel();
@@ -114,7 +117,8 @@ export class SeriesRecorder {
     const isInterrupted = Math.abs(end.timeMs - start.timeMs - step.durationMs) > STEP_MS / 2;
     const isComplete =
       isLast || isInterrupted || startOf(start.timeMs, MINUTE_MS) !== startOf(end.timeMs, MINUTE_MS);
-    // Save every busy step, because the load just before a crash matters most. An idle member saves once a minute.
+    // Save after every sample with activity, because the load just before a crash matters most. An idle member saves
+    // once a minute.
     const isBusy = step.calls + step.fsyncs > 0 || this.#tables.total.cost > costBefore;
     if (isComplete || isBusy) this.minutes.saveLast();
     if (isComplete) [this.#minute, this.#tables] = [undefined, new LoadTables()];

@@ -35,7 +35,7 @@ export interface AuthContext extends EtcdContext {
 const MAX_NAME_BYTES = 256;
 /** Passwords are limited because logins are unauthenticated, and can stay queued in memory for seconds. */
 export const MAX_PASSWORD_BYTES = 1024;
-/** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
+/** The highest bcrypt cost accepted. Checking such a hash takes about 4 s, and all other logins wait meanwhile. */
 const MAX_BCRYPT_COST = 16;
 
 /** Throws GrpcError if the request is about a user or a role whose name is not valid. */

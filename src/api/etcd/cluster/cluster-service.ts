@@ -82,7 +82,8 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
     return Buffer.alloc(0);
   };
 
-  // As in etcd, neither an alarm nor a missing leader counts: a liveness probe would restart the member in vain.
+  // As in etcd, an alarm or a missing leader does not fail the health check: a liveness probe would restart the member
+  // in vain.
   const isServing = async (): Promise<boolean> =>
     !isNotServing(serverProblems(serverHealth(node, machine, capacity)));
 

@@ -44,7 +44,7 @@ export class CompactionHashes {
     this.#queue = queue;
   }
 
-  /** Returns undefined unless one of the last compactions was to this revision. */
+  /** Returns the saved hash of a revision, or undefined unless a recent compaction was to that revision. */
   at(revision: Revision): Promise<RevisionHash | null> | undefined {
     return this.#hashesOf(this.#machine.store).compactions.get(revision);
   }
@@ -53,7 +53,7 @@ export class CompactionHashes {
     this.#hashesOf(store).answers.set(revision, answer);
   }
 
-  /** Called before the store is compacted. Without `mayCompute`, only an earlier answer is kept. */
+  /** Saves the hash of a revision that is about to be compacted. Without `mayCompute`, only a cached HashKV result is saved. */
   beforeCompaction(revision: Revision, mayCompute: boolean): void {
     const { store, clusterInfo } = this.#machine;
     // Before this version, `raftkv check` may compare these hashes, and needs the same compacted revision from all members.

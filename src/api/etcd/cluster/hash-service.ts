@@ -88,7 +88,7 @@ function hashKv(
 }
 
 /**
- * Resolves to the same number at all members that have the same compacted revision. The first step pins the store, and is taken
+ * Hashes the keys at `revision`. The hash is equal on members with the same compacted revision. The first step pins the store, and is taken
  * at once: a snapshot may replace the store in any later turn.
  */
 function hashAt(

@@ -35,7 +35,7 @@ const LEADER_WAIT_MS = 2000;
 const CATCH_UP_MS = 7000;
 /** A client that stops reading for this long is dropped, because its snapshot keeps history from being freed. */
 const IDLE_MS = 5 * 60_000;
-/** While the store is only near a limit, a backup goes on if its client has taken a chunk within this time. */
+/** While the store is near a size limit, a snapshot is aborted unless its client has read a chunk within this time. */
 const PROGRESS_MS = 2000;
 
 const SNAPSHOT_ABORTED = new GrpcError(

@@ -10,7 +10,10 @@ import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/request
 import type { Declaration } from "../../../net/declaration.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 
-/** The memory reserved for a possibly large response. It allows 128 concurrent calls per connection, and 256 in total. */
+/**
+ * The bytes that a call with a possibly large response reserves in the server's memory budget for calls. That budget
+ * then fits 128 such calls per connection, and 256 in total.
+ */
 const EXPECTED_BYTES = 28 * 1024;
 
 /** A response up to this size reserves no extra memory: the call's base reservation roughly covers it. */

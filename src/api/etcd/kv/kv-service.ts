@@ -61,7 +61,10 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
   ];
 }
 
-/** The state machine of a standby refuses routed compactions, so there the leader proposes a client's compaction as its own. */
+/**
+ * Returns the Compact method. A standby refuses commands that carry a client's retry ids, so there the request goes to
+ * the leader, which proposes the compaction without ids.
+ */
 function compactMethod(context: EtcdContext): ServedMethod {
   const { access, headers, machine, rights } = context;
   const compactAsLeader = async (request: Buffer): Promise<Buffer> => {
@@ -97,7 +100,7 @@ function longAnswer(
   revision: Revision,
   long: OperationResult,
 ): Promise<Buffer | LongMessage> {
-  // A transaction may have read older revisions.
+  // Pin the oldest revision that the response needs: a transaction may have read at past revisions.
   const named = (): Revision =>
     content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
   const oldest = versionCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
@@ -259,8 +262,8 @@ function serveTransaction(
 }
 
 /**
- * Returns the caller whose rights count. As in etcd, a transaction that names no key needs no login, so the server reads for itself.
- * A token must still be valid.
+ * Returns the caller to authorise for a read-only transaction. As in etcd, one that names no key needs no login, so an
+ * anonymous client is replaced by the server itself. A token, if sent, must still be valid.
  */
 function readerOf({ rights, machine }: EtcdContext, call: ServerCall, operation: TxnOperation): StoreCaller {
   const isAnonymous = rights.isEnabled && tokenOf(call) === null && rights.userOf(call) === "";

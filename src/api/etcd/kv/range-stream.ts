@@ -151,7 +151,7 @@ function* respond(
   );
 }
 
-/** Returns the first versions of a range, and the range from the next one on; null if there is none. */
+/** Returns the key versions for one chunk, and in `next` the rest of the range (null if nothing remains). */
 function* chunkOf(
   store: StoreReader,
   range: KeyRange,

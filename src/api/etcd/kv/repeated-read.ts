@@ -22,7 +22,7 @@ export function repeatedTransaction(request: Buffer, revision: Revision): Buffer
   return Buffer.concat([request, encodeMessage([[READ_REVISION_FIELD, revision]])]);
 }
 
-/** Returns the revision of `repeatedTransaction`; 0 for any other valid request. */
+/** Returns the read revision that `repeatedTransaction` has added to a TxnRequest, or 0 if there is none. */
 export function repeatedAt(request: Buffer): Revision {
   const cursor = new MessageCursor(request);
   return cursor.find(integerTag(READ_REVISION_FIELD)) ? cursor.integer() : 0;

@@ -71,7 +71,10 @@ export function comparesRanges(operation: KvOperation): boolean {
   );
 }
 
-/** Recognises the usual branches, without sorting their keys: those that put no key, or change different single keys. */
+/**
+ * Returns true if a branch clearly modifies no key twice: it puts no key, or changes only distinct single keys. This
+ * fast path avoids sorting the keys.
+ */
 function cannotConflict(operations: readonly KvOperation[]): boolean {
   for (const each of operations)
     if (each.kind === "transaction" && !(cannotConflict(each.success) && cannotConflict(each.failure)))

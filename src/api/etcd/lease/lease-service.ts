@@ -117,7 +117,7 @@ function leases({ machine, headers, access, queue, rights }: EtcdContext): Handl
   };
 }
 
-/** Encodes the first `count` items. More may be added meanwhile. */
+/** Encodes the first `count` items in chunks. The count bounds the work, because `items` may grow between steps. */
 function* fieldsInSteps<T>(
   items: Iterable<T>,
   count: number,

@@ -18,7 +18,7 @@ const CHAINED_MS = 100;
 export interface Renewer {
   /** Resolves to the new TTL of each lease, in seconds. */
   renew(ids: readonly LeaseId[]): Promise<readonly number[]>;
-  /** Returns false for a renewal that could delay others, or fail them. */
+  /** Returns whether a lease's renewal may share a request with other renewals: false if it could delay or fail them. */
   mayShare(id: LeaseId): boolean;
 }
 

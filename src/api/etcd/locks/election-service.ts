@@ -78,7 +78,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
   return [campaign, proclaim, leader, observe(context), resign];
 }
 
-/** Sends each leader, and each of its values. */
+/** Returns the Observe method, which streams each new election leader and each value that the leader proclaims. */
 function observe(context: EtcdContext): ServedMethod {
   const { rights } = context;
   return serveStream(context, RPC.Election.Observe, async (name, stream) => {
@@ -221,7 +221,7 @@ interface Leader {
   readonly field: Buffer;
 }
 
-/** Returns the oldest key of the range; null: there is none. */
+/** Returns the election's leader, which is the oldest key in the range, or null if the range is empty. */
 function leaderAt(store: StoreReader, range: KeyRange, revision: Revision): Steps<Leader | null> {
   return findLowestRanked(store, range, revision, (createRevision) => createRevision, leaderOf);
 }

@@ -168,8 +168,8 @@ function findPredecessor(
 }
 
 /**
- * Returns what `read` makes of the key with the lowest rank at a revision, which must be readable in the first step; null: there is
- * none below Infinity.
+ * Finds the key with the lowest `rankOf` at `revision`, and returns `read` of it, or null if no rank is finite.
+ * `revision` must not be compacted before the first step, which pins it.
  */
 export function* findLowestRanked<R>(
   store: StoreReader,
@@ -192,13 +192,13 @@ export function* findLowestRanked<R>(
   }
 }
 
-/** Resolves to the response, a TxnResponse. */
+/** Commits a transaction on a lock's or election's queue, and resolves to the encoded TxnResponse. */
 export async function commitQueueTransaction(
   { access }: EtcdContext,
   caller: StoreCaller,
   transaction: TxnOperation,
 ): Promise<Buffer> {
-  // A RequestOp begins with a tag and its length.
+  // Skip the tag and length of the enclosing RequestOp, to get the TxnRequest.
   const cursor = new MessageCursor(encodeOperation(transaction));
   cursor.nextTag();
   const request = cursor.view();

@@ -43,18 +43,21 @@ export class Selection {
     this.#steps = this.#measure(changes, creation, newNumber);
   }
 
-  /** Takes a step in finding the events and their size. Returns whether all are found. The changes must be readable. */
+  /**
+   * Runs one step of filtering the events and summing their sizes. Returns true when done. The changes must not have
+   * been compacted.
+   */
   measure(): boolean {
     if (this.#steps?.next().done === true) this.#steps = null;
     return this.#steps === null;
   }
 
-  /** A value of these events that is known to be lost. */
+  /** The error for an event whose value is corrupt beyond repair, or null if none is known. */
   get lostValue(): DamagedValue | null {
     return this.#lost?.search === "lost" && !this.#lost.isResolved ? this.#lost : null;
   }
 
-  /** For `catch`: remembers a lost value, and rethrows anything but a damaged one. */
+  /** Handles an error from reading a value: remembers irreparable damage, and rethrows anything but DamagedValue. */
   noteDamage(error: unknown): void {
     if (!(error instanceof DamagedValue)) throw error;
     if (error.search === "lost") this.#lost = error;
@@ -143,7 +146,7 @@ export class EventResponses {
     const header = this.#headers.field(revision);
     const messages: LongMessage[] = [];
     let [first, bytes] = [0, 0];
-    // All chunks share one time budget, because a single chunk may be too short to reveal a slow disk.
+    // All chunks share one time limit before yielding, because a single chunk may be too short to reveal a slow disk.
     let pace: Pace | undefined;
     for (const [at, chunk] of selection.chunks.entries()) {
       bytes += chunk.bytes;

@@ -77,7 +77,10 @@ export class StreamWatch implements WatchReceiver {
     return this.#watch.isSyncedTo(revision);
   }
 
-  /** Called when progress is due. Returns whether the client wants to be told, and has got no event for a while. */
+  /**
+   * Returns whether to send a periodic progress notification: the client asked for them, and got no event in the last
+   * interval.
+   */
   needsProgress(revision: Revision): boolean {
     const isIdle = !this.#hasSent && this.knows(revision);
     this.#hasSent = false;

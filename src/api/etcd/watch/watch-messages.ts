@@ -15,7 +15,7 @@ import {
 } from "../../../engine/kv/txn/etcd-fields.ts";
 import { requestCursor } from "../../../net/requests/request-cursor.ts";
 
-/** Clients may choose any int64. It is a bigint only where a number would be rounded. */
+/** A watch's id. Clients may choose any int64, so ids too large for a number are bigints. */
 export type WatchId = number | bigint;
 
 export interface WatchCreation {

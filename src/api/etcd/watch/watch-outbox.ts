@@ -2,7 +2,7 @@ import type { ClientPin } from "../../../engine/watch/client-pin.ts";
 import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import type { Task, TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
 
-/** Returns false if it must be called again before anything else is sent. */
+/** A queued send. It returns false if it is unfinished, and must run again before later jobs. */
 type Job = () => boolean | void;
 
 /** A watch stream's send queue. Jobs run in order as flow control allows, so a notification never overtakes earlier events. */

@@ -33,7 +33,7 @@ export interface WatchContext extends LeaderContext {
   readonly finished?: StreamSteps | undefined;
   readonly hub: WatchHub;
   readonly headers: ResponseHeaders;
-  /** Watches that are behind wait here for their turn, so that they delay no heartbeat. */
+  /** The queue that spreads the work of lagging watches over event loop turns, so that it does not delay heartbeats. */
   readonly queue: TurnQueue;
   /** How often idle watches get a progress notification. Default: ten minutes. */
   readonly progressMs?: number | undefined;
@@ -71,7 +71,7 @@ class WatchStream implements WatchOwner {
   readonly #watches = new Map<WatchId, StreamWatch>();
   /** The lowest id that a watch may get if its client has chosen none. */
   #nextId = 0;
-  /** How often events in the outbox were dropped. */
+  /** Counts how often queued events were dropped. A progress notification queued before a drop must not be sent. */
   #drops = 0;
   #progress: Timer | null = null;
   /** The identity that created the latest watch. It is checked again when permissions change. */
@@ -247,7 +247,7 @@ function readPermissionFor(range: KeyRange): readonly RequiredPermission[] {
   return [{ access: "read", range }];
 }
 
-/** Clients of etcd look for the name of the status in the text. */
+/** Formats an error as gRPC-Go does, because etcd's clients look for the status name in a watch's cancel reason. */
 function withStatus({ status, message }: GrpcError): string {
   return `rpc error: code = ${STATUS_NAMES[status]} desc = ${message}`;
 }
