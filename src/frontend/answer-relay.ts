@@ -115,7 +115,10 @@ async function passThrough(
   }
 }
 
-/** Sends what the client lacks. Resolves to false if the server is lost. Rejects if a value is lost, or the answer differs from what was sent. */
+/**
+ * Relays the response bytes that the client has not received yet. Resolves to false if the member fails. Rejects on
+ * DATA_LOSS, or if the response differs from the part already sent.
+ */
 async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progress): Promise<boolean> {
   let headerBytes = headerOf(answer).length;
   const skipped: Progress = { bytes: 0, checksum: 0 };

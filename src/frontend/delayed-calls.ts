@@ -37,7 +37,8 @@ export class DelayedCalls {
     this.#calls.set(caller, bytes);
     this.#bytes += bytes;
 
-    // Release 0.3 ignores the request to reject calls. So far beyond the bounds, a call keeps its memory reservation.
+    // Members of release 0.3 ignore BACKLOG_FULL_HEADER and keep delaying calls. To bound memory, calls far beyond the
+    // limits keep their memory reservation.
     if (this.#calls.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
     caller.memory.releaseClaim();
     announceDelay(caller);
@@ -52,7 +53,10 @@ export class DelayedCalls {
   }
 }
 
-/** Returns whether a rate has refused a delayed call at the deadline of the frontend, while its client has a later one, or none. */
+/**
+ * Returns whether to resend a call that a rate limit delayed until the frontend's own timeout, because its client is
+ * willing to wait longer.
+ */
 export function shouldRetryDelayed(
   { isOver, remainingMs }: Pick<ServerCall, "isOver" | "remainingMs">,
   { status }: FrontendReply,

@@ -16,12 +16,12 @@ import type { ServerClient } from "../leader-proxy/server-clients.ts";
 import type { CurrentCluster } from "../leader-proxy/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
-/** How long an election may take before clients that require a leader are told. */
+/** How long a stream waits for a leader. After that, a client that sent "hasleader" gets a "no leader" error. */
 const LEADER_WAIT_MS = 5000;
 /** How long a call that any member can serve waits for a leader first. */
 const SHORT_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
-/** A call that is lost sooner than this lengthens the pause before the next one. */
+/** An upstream call that lasts this long resets the reconnect backoff. One that fails sooner increases it. */
 const STABLE_MS = 1000;
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 /** The most streams per connection: half the server's limit, because cancelled calls briefly still count there. */
@@ -39,7 +39,7 @@ const MAX_SHARING_STREAMS = 16;
 interface Connection {
   readonly member: ServerClient;
   readonly client: GrpcClient;
-  /** The connection of the only client that uses it; null: it is shared. */
+  /** The client connection to which this upstream connection is dedicated, or null if it is shared. */
   readonly owner: ByteStream | null;
   streams: number;
 }
@@ -109,7 +109,7 @@ export class LeaderStreams {
     throw etcdError("no leader");
   }
 
-  /** Resolves to false if the call was lost. */
+  /** Relays the call to one member. Resolves to false if the upstream call broke off and should be retried. */
   async #relayOnce(
     { call, signal }: Client,
     member: ServerClient,

@@ -57,7 +57,7 @@ export class LocalReads {
     return [...rotated.filter((id) => !isUnhealthy(id)), ...rotated.filter(isUnhealthy)];
   }
 
-  /** Resolves to null if the server has not confirmed its identity. */
+  /** Sends the read to one server. Resolves to null if a status call does not confirm that it is the expected member. */
   async #ask(
     cluster: ClusterConnection,
     id: MemberId,

@@ -83,7 +83,7 @@ export class RelayedWatches implements RelayedStream {
     }
   }
 
-  /** Returns the requests with which another server continues. */
+  /** Returns the requests that recreate the client's watches on a new server, starting where they left off. */
   resume(): readonly Buffer[] {
     this.#resuming = [...this.#created.keys()];
     const requests: Buffer[] = [];
@@ -167,7 +167,10 @@ function cancellation(response: Buffer, id: WatchId): Buffer {
   ]);
 }
 
-/** Notes which events the client has. Returns the response without those that it had before. */
+/**
+ * Advances the watch past a response's events. Returns the response without events already delivered, or null if
+ * nothing is left to send.
+ */
 function newEvents(watch: RelayedWatch, response: Buffer, summary: Summary): Buffer | null {
   const { events, isPart, lastRevision, eventsOfLast } = summary;
   const isSameRevision = eventsOfLast === events && lastRevision === watch.next;

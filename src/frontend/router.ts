@@ -68,7 +68,7 @@ export function isWrite(kind: ForwardedCallKind): boolean {
 /** The timeout of a login without a deadline, which may queue behind hundreds of password checks. */
 const LOGIN_MS = 60_000;
 
-/** The outcome when the client has cancelled. It counts as answered, so that the leader is not suspected. */
+/** The outcome when the client has cancelled. It counts as answered, so that the frontend does not assume a failed leader. */
 const CLIENT_CANCELLED: AttemptOutcome = { kind: "answered", reply: {} };
 
 type Caller = Pick<ServerCall, "remainingMs" | "isOver" | "onCancelled" | "header" | "connection"> &
@@ -85,7 +85,7 @@ const DEDICATED_CONNECTION = {
   streamWindowBytes: DEDICATED_WINDOW_BYTES,
 };
 
-/** How the answer to a call of an etcd client is taken from the server. */
+/** Decides whether a member's response is buffered or streamed, and whether it uses a dedicated connection. */
 export interface BufferingPolicy {
   readonly takesWhole: ShouldBuffer;
   readonly hasOwnConnection: boolean;
@@ -288,14 +288,14 @@ export class Router {
     return reply;
   }
 
-  /** Returns how many calls have found no leader since the last time. */
+  /** Returns the number of calls that failed for lack of a leader, and resets that counter. */
   takeUnsentCount(): number {
     const count = this.#unsentCount;
     this.#unsentCount = 0;
     return count;
   }
 
-  /** Makes one attempt at a call of the original API. */
+  /** Returns a function that makes one attempt at a Get, Put or PutMany of raft.proto. */
   #send<M extends "Get" | "Put" | "PutMany">(
     method: M,
     request: RequestOf<"KeyValueStore", M>,

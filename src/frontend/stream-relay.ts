@@ -10,7 +10,7 @@ export interface RelayedStream {
   readonly reminder?: Buffer;
   /** Notes a request of the client. */
   requested(request: Buffer): void;
-  /** Returns the requests with which the next leader continues. */
+  /** Returns the requests to send to a new leader so that the stream resumes where it left off. */
   resume(): readonly Buffer[];
   /** Records a server response. Returns the part to forward to the client, or null for none. */
   responded(response: Buffer): Buffer | null;

@@ -60,7 +60,10 @@ export class StreamedResponse implements ResponseHandler {
     return Buffer.concat(this.#chunks, HEAD_BYTES);
   }
 
-  /** Yields the message. The server may send more only when that has been taken. Throws GrpcError if the rest is lost. */
+  /**
+   * Yields the response's chunks, and opens the flow-control window only as they are consumed. Throws GrpcError if the
+   * response is cut short.
+   */
   async *chunks(): AsyncGenerator<Buffer> {
     for (;;) {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);

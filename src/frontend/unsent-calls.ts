@@ -5,7 +5,10 @@ import type { Router } from "./router.ts";
 
 const TIMEOUT_MS = 1000;
 
-/** Has a member count the calls that have failed here for lack of a leader. Otherwise the series would show an outage without errors. */
+/**
+ * Reports to a member how many calls failed at this frontend for lack of a leader. Otherwise the dashboard's charts
+ * would show no errors during an outage.
+ */
 export async function reportUnsentCalls(
   router: Router,
   { connection, authenticator }: CurrentCluster,

@@ -21,7 +21,7 @@ export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;
 
 /** How long to wait for a leader that can remove a cancelled client from the lock queue. */
 const DEQUEUE_TIMEOUT_MS = 60_000;
-/** The only field of a response that is not its header. */
+/** The tag of the payload field, which follows the header in Lock, Campaign and Observe responses. */
 const CONTENT = bytesTag(HEADER + 1);
 
 /** Reads the lease id of a LockRequest or a CampaignRequest, which use the same field number. */
@@ -37,7 +37,10 @@ export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLe
   });
 }
 
-/** Relays a call with one request. A call that writes has `prepare`, which returns the request that every leader gets. */
+/**
+ * Relays a blocking call, and repeats its request at each new leader. Calls that write pass `prepare`, which completes
+ * the request once, before the first attempt.
+ */
 export function relayWaiting(
   leaders: LeaderStreams,
   path: string,

@@ -90,8 +90,8 @@ export async function writeClusterRecord(
 }
 
 /**
- * Writes the next record next to the current one, which stays in force. Resolves to a function that replaces it. So a
- * full disk is noticed before StartRaft stops any server.
+ * Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. With two
+ * phases, a full disk is noticed before StartRaft stops any server.
  */
 export async function prepareClusterRecord(
   fs: FileSystem,

@@ -40,13 +40,17 @@ export interface ClusterReplacement {
   readonly deadline: Deadline;
   /** Cancels the start with its reason. */
   readonly signal: AbortSignal;
-  /** Called with "changing" before the first server is stopped, and with the cluster that there is in the end. */
+  /**
+   * Called with "changing" before the first server is stopped, and at the end with the resulting cluster, or null if
+   * none is left.
+   */
   readonly onCluster: (cluster: Cluster | "changing" | null) => void;
 }
 
 /**
- * Resolves to the directory with the old files; null if none were kept. Rejects with RaftKvError. Code "noCluster" means that
- * the old cluster has ended; otherwise it goes on.
+ * Replaces the cluster with a fresh one. Resolves to the directory with the old files, or null if none were kept.
+ * Rejects with RaftKvError: the code "noCluster" means that the old cluster is gone; after any other code it keeps
+ * running.
  */
 export async function replaceCluster(
   local: LocalServers,
@@ -69,7 +73,7 @@ export async function replaceCluster(
     await commitRecord();
   } catch (error) {
     await restart(local, running);
-    // The next record may be in place already, if only syncing the directory has failed.
+    // Restore the old cluster.json. The new file may already have replaced it, if only the directory sync failed.
     if (old !== null) {
       await local.record(old).catch((reason: unknown) => {
         logger.error("the old cluster was not recorded again", { error: reason });

@@ -53,7 +53,10 @@ export async function inspectStateDirectory(
   return { stateDir, cluster, faults, servers, sound: faults.length === 0 && servers.every(isSound) };
 }
 
-/** Returns the servers that must have files here. One with an address of its own may be on another machine. */
+/**
+ * Returns the ids of servers that must have files in this directory. A member with an explicit address is left out,
+ * because it may run on another machine.
+ */
 function localServers(cluster: SupervisedClusterRecord | null): readonly MemberId[] {
   if (cluster?.state !== "started") return [];
   return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);

@@ -78,13 +78,13 @@ export class LocalServers {
     return server;
   }
 
-  /** Records the cluster as started. Durable when this resolves. */
+  /** Writes the cluster to cluster.json with the state "started". The file is durable when this resolves. */
   async record(cluster: Cluster): Promise<void> {
     const commit = await this.prepareRecord(cluster, "started");
     await commit();
   }
 
-  /** Writes the cluster's next record: see prepareClusterRecord. */
+  /** Writes a new cluster.json to a temporary file, and resolves to a function that renames it into place. */
   prepareRecord(cluster: Cluster, state: SupervisedClusterRecord["state"]): Promise<() => Promise<void>> {
     const members = withoutAddresses(cluster.members, this.addressOf);
     return prepareClusterRecord(this.fs, this.stateDirectory, { ...cluster, members, state });

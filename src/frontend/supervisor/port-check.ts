@@ -1,7 +1,7 @@
 import { connect } from "node:net";
 import { nodeLookup } from "../../net/dialing/os-network.ts";
 
-/** A process that does not accept in this time hangs, and still holds its port. */
+/** The timeout for connecting to a port. A timeout counts as "in use", because a hung process still holds its port. */
 const ACCEPT_TIMEOUT_MS = 500;
 
 /** Returns whether any process listens on the port, at one of the hosts. */

@@ -133,7 +133,7 @@ export function processName(id: MemberId): string {
   return `raftserver${id + 1}`;
 }
 
-/** Returns undefined if the process does not exist or is a zombie. */
+/** Returns a process's command line, or undefined if the process does not exist or is a zombie. */
 async function readOne(pid: number): Promise<CommandLine | undefined> {
   return isLinux ? readProcEntry(pid) : (await readPs("-ww", "-p", String(pid)))[0];
 }

@@ -18,8 +18,8 @@ import { moveServer, replacedPath, serversWithFiles } from "./stopped-servers.ts
 import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
- * Creates the directory with the copies, and changes nothing else. No server may be running. Resolves to null if no server has
- * data.
+ * Creates the directory that will keep the replaced cluster, and copies cluster.json, the secret and the users files
+ * into it. No server may be running. Resolves to its path, or to null if no server has data.
  */
 export async function prepareReplacedCluster(
   fs: FileSystem,

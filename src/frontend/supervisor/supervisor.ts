@@ -25,7 +25,7 @@ import { checkOtherVotersReady } from "./server-statuses.ts";
 import type { ForcedStart } from "../../server/lifecycle/model/intent.ts";
 
 export interface SupervisorTimings {
-  /** How long StartRaft may take. The contract allows 15 s. */
+  /** The timeout of StartRaft. It must be below the 15 s that the API promises. */
   readonly startRaftMs: number;
   /** How long a server may take to end after SIGTERM, before SIGKILL. */
   readonly graceMs: number;
@@ -221,7 +221,7 @@ export class Supervisor {
     });
   }
 
-  /** Records the members that the leader describes. */
+  /** Saves the leader's latest member list in cluster.json. */
   recordMembers(cluster: Cluster): void {
     const { logger } = this.#options;
     this.#runExclusive(async () => {
