@@ -14,7 +14,10 @@ import { type ArchiveSteps, archiveLocationFromName, forceOrRestoreText } from "
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
 
-/** The recommended --bump-revision, which exceeds the number of revisions that a cluster can have lost. */
+/**
+ * The recommended --bump-revision. It is far above any likely number of lost writes, so that no revision is reused
+ * after a recovery.
+ */
 export const ADVISED_BUMP = 1_000_000_000;
 
 const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_BUMP), "--mark-compacted"];

@@ -22,7 +22,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [legacyArchiveStatus(backupLagMs)],
   );
-  // Skip the markers of accepted data loss, which release 0.4 reports as archives.
+  // Skip pseudo-archives that only record an operator's acceptance of data loss. Release 0.4 reports them as real
+  // archives.
   const real = reports.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
   // Flag an old agent only once all members are upgraded: agents are upgraded last, and `raftkv check` must pass
   // meanwhile.
@@ -30,7 +31,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
   return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const withAgent = filterOrAll(all, (each) => !isAgentSilent(each));
     const withExactLag = filterOrAll(withAgent, ({ mayLagMore }) => !mayLagMore);
-    // Take the gaps from any member that reports them, because release 0.5 does not.
+    // Take the archive's gaps (periods that cannot be restored) from any member that reports them; release 0.5 does
+    // not.
     const gaps = withAgent.find((each) => each.gaps !== undefined)?.gaps;
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
     // Take the test restore's age from the same member as the lag, because another member may have a later report.
@@ -80,15 +82,17 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
     ]);
-  // Advise moving the archive's other histories away only after this one has passed a test restore.
+  // The archive holds several cluster histories. Advise moving the others away only after the current one has passed a
+  // test restore.
   else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
   return warnings;
 }
 
 /**
- * Returns the note about the gaps of an archive; null if it has none. A gap is no warning: it lasts for the kept period, and no command
- * closes it, so it would fail `check` for days and hide new problems. While the latest state is affected, the agent reports a fault.
+ * Returns a note about past periods that an archive cannot restore, or null if there are none. Such a gap is not a
+ * warning: it cannot be fixed and lasts for the whole retention period, so it would fail `raftkv check` for days and
+ * hide new problems. If the latest state is affected, the agent reports a fault.
  */
 export function gapNote(archive: ArchiveStatus): string | null {
   if (archive.gaps === undefined) return null;

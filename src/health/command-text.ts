@@ -1,6 +1,6 @@
 /** Formats the shell commands that health messages suggest. */
 
-/** The flags with which each program reaches the cluster. They never have a password. */
+/** The connection flags to append to suggested `raftkv` and `etcdctl` commands. They never contain a password. */
 export interface CallFlags {
   readonly raftkv: readonly string[];
   readonly etcdctl: readonly string[];

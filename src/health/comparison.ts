@@ -18,7 +18,10 @@ import type { MemberVerdict } from "../net/wire/wire.ts";
 /** How long an inconclusive comparison is retried. */
 const RETRY_TIMEOUT_MS = 3000;
 const PAUSE_MS = 100;
-/** Offsets from the highest applied index at which to hash, tried in order. A higher write rate needs a larger offset. */
+/**
+ * How many log entries ahead of the highest applied index the members are asked to hash, tried in order. Under heavy
+ * writes, a member may pass a nearby index before the request arrives.
+ */
 const INDEX_OFFSETS: readonly number[] = [0, 2, 8, 32, 128, 512, 2048, 8192, 32_768];
 
 export interface KeyHash {
@@ -27,7 +30,7 @@ export interface KeyHash {
   readonly basis: number;
 }
 
-/** Each call has a deadline, and rejects with RaftKvError. */
+/** The RPCs that a comparison makes to members. Each has a deadline, and rejects with RaftKvError. */
 export interface MemberCalls {
   /** Makes a linearizable read at the member, and resolves to its revision after that. */
   read(id: number): Promise<number>;

@@ -8,13 +8,13 @@ type PeerFailure = ServerStatus["peerFailures"][number];
 /** Connection failures to a member are ignored for this long after its start, because its peers need time to reconnect. */
 const RECONNECT_GRACE_MS = 5000;
 
-/** Returns whether a member without a status may well be running. */
+/** Returns whether a member is unreachable because of DNS, TLS or a wrong address, so that its process may well be running. */
 export function isHiddenByNetwork({ failure, otherServer }: MemberStatus): boolean {
   if (failure?.cause === "wrongMember") return !otherServer;
   return failure?.cause === "noAddress" || failure?.cause === "tls";
 }
 
-/** Returns a space and a sentence about a member without a status, or nothing if no attempt to connect has ended yet. */
+/** Returns a sentence, with a leading space, on why connecting to a member fails. Returns "" if no failure is known. */
 export function causeSentence({ failure }: MemberStatus): string {
   if (!failure) return "";
   return ` Connecting fails: ${failure.detail}.`;

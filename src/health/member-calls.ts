@@ -14,9 +14,12 @@ import { defined } from "../base/assert.ts";
 import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
 import { RPC } from "../net/methods.ts";
 
-/** Makes HashKV hash the index, which reads no value and does not depend on compactions. */
+/** Metadata that makes HashKV hash the in-memory key index. That reads no values, and does not depend on compactions. */
 export const INDEX_HASH_HEADER = "raftkv-index-hash";
-/** Makes HashKV hash all but the keys. The revisions of the request and the response are then indexes of the log. */
+/**
+ * Metadata that makes HashKV hash the non-key state, such as users and leases. The revision fields of the request and
+ * the response then carry Raft log indexes.
+ */
 export const STATE_HASH_HEADER = "raftkv-state-hash";
 
 const READ_MS = 3000;

@@ -139,7 +139,10 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
   ]);
 }
 
-/** Returns all problems of a cluster, the most severe first. It is healthy if there are none. `callerMs`: see clockWarnings. */
+/**
+ * Returns all problems of a cluster, the most severe first; none means healthy. `callerMs` is the caller's wall-clock
+ * time, against which the members' clocks are checked.
+ */
 export function clusterProblems(
   members: readonly MemberStatus[],
   callerMs: number | null = null,
@@ -251,7 +254,10 @@ function versionProblems(servers: readonly ServerStatus[], naming: Naming): read
   ];
 }
 
-/** Returns whether one of the problems makes calls wait without end, or is that of a standby. Only then is a member NOT_SERVING in gRPC's health service. */
+/**
+ * Returns whether gRPC's health service should report NOT_SERVING: the member's disk or commits hang, or it belongs to
+ * a standby.
+ */
 export function isNotServing(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }

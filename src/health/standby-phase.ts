@@ -6,10 +6,10 @@ export const PHASES = ["loading", "following", "held", "fenced", "sealed", "open
 export type Phase =
   | { readonly name: "loading" }
   | { readonly name: "following" }
-  /** `reason` is the message for the operator. It is empty if an agent of release 0.4 has held the standby. */
+  /** The standby has stopped following and awaits an operator. `reason` says why; agents of release 0.4 leave it empty. */
   | { readonly name: "held"; readonly reason: string }
   | { readonly name: "fenced" }
-  /** `atMs` is when the fence was last seen. */
+  /** `atMs` is when the source cluster was last seen fenced, that is, refusing writes. */
   | { readonly name: "sealed"; readonly atMs: number }
   /** `isSourceLost` is true after a takeover with --source-is-lost, which may have lost writes. */
   | { readonly name: "open"; readonly isSourceLost: boolean };
