@@ -9,22 +9,22 @@ import { failedReply, OK_REPLY, type FrontendReply } from "./frontend-reply.ts";
 export type AttemptOutcome =
   | { readonly kind: "answered"; readonly reply: FrontendReply }
   /**
-   * The call has no answer yet, and may be sent to another leader. `doubtful`: the write may have taken effect, or still
-   * may. `reason`: the leader's explanation, as when its disk is full; null if it gave none.
+   * The attempt got no final answer, so the call may be sent to another leader. `doubtful` means that the write may
+   * have taken effect, or still may. `reason` is the leader's explanation, such as a full disk, or null.
    */
   | { readonly kind: "unserved"; readonly doubtful: boolean; readonly reason: string | null };
 
 export const NOT_DONE: AttemptOutcome = { kind: "unserved", doubtful: false, reason: null };
 export const MAYBE_DONE: AttemptOutcome = { kind: "unserved", doubtful: true, reason: null };
 
-/** Returns what the answer to a write means. */
+/** Classifies the reply to a write as final, safe to retry, or of unknown outcome. */
 export function putOutcome(result: GenericResponse | RaftKvError): AttemptOutcome {
   if (result instanceof RaftKvError) return errorOutcome(result);
   if (result.success) return { kind: "answered", reply: OK_REPLY };
   return refusalOutcome(result.code, result.error);
 }
 
-/** Returns what the answer to a read means. A read changes nothing, so it is never doubtful. */
+/** Classifies the reply to a Get as final or retryable. A read has no effect, so its outcome is never in doubt. */
 export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
   if (!(result instanceof RaftKvError) && result.code === "OK") {
     const { value, found } = result;

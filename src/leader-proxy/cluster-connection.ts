@@ -27,7 +27,7 @@ export interface ClusterConnectionOptions {
   readonly cluster: Cluster;
   readonly dialer: Dialer;
   readonly addresses?: AddressOverrides;
-  /** Called when the leader describes other members than before. */
+  /** Called when the leader reports a changed member list. */
   readonly onMembers?: (cluster: Cluster) => void;
 }
 
@@ -57,7 +57,7 @@ export class ClusterConnection {
   /** The highest term in which a server was known to lead. */
   #highestTerm: Term = 0;
   readonly #watchers = new Set<Watcher>();
-  /** Servers with an outstanding Status call of the search. */
+  /** The servers with an outstanding Status call from leader discovery. They are not polled again until it ends. */
   readonly #pendingPolls = new Set<ServerClient>();
   #nextRound: ReturnType<typeof setTimeout> | null = null;
   #rounds = 0;
@@ -151,7 +151,7 @@ export class ClusterConnection {
     });
   }
 
-  /** Ends the search and wakes all watchers. Outstanding calls still get their answers. */
+  /** Stops leader discovery, and wakes all callers that wait for a leader. Outstanding calls still get their replies. */
   close(): void {
     this.#closed = true;
     if (this.#nextRound !== null) clearTimeout(this.#nextRound);

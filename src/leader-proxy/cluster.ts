@@ -30,7 +30,7 @@ export function withAddresses(members: Configuration, addressOf: AddressOf): Con
   );
 }
 
-/** Undoes withAddresses, so that members written to disk move when config.ini changes. */
+/** Blanks each address that equals config.ini's default, so that a saved member list follows later changes to config.ini. */
 export function withoutAddresses(members: Configuration, addressOf: AddressOf): Configuration {
   return members.map((member) =>
     member.address === addressOf(member.id) ? { ...member, address: "" } : member,

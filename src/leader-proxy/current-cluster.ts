@@ -92,7 +92,7 @@ export class CurrentCluster {
     return isUrgent ? Promise.race([asked, Bun.sleep(URGENT_MS).then(() => [])]) : asked;
   }
 
-  /** Asks the server that is known to lead. If it no longer does, asks its successor. */
+  /** Fetches the leader's status, retrying once if leadership has moved. Resolves to null if no leader answers. */
   async #leaderStatus(): Promise<ServerStatus | null> {
     const connection = this.#connection;
     if (connection === null) return null;

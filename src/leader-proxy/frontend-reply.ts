@@ -10,7 +10,7 @@ export type FrontendReply = Partial<WireReply> & {
 
 export const OK_REPLY: FrontendReply = { wrongLeader: false, code: "OK" };
 
-/** The codes for "no leader served the call", for which the contract wants wrongLeader=true. */
+/** The codes that mean "no leader served the call". Clients of raft.proto expect wrongLeader=true with them. */
 const WITHOUT_LEADER: ReadonlySet<WireCode> = new Set([
   "NOT_LEADER",
   "UNKNOWN_OUTCOME",

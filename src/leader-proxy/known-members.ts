@@ -15,7 +15,7 @@ type ReportedMembers = Pick<ServerStatus, "role" | "term" | "members" | "configu
 export class KnownMembers {
   #cluster: Cluster;
   readonly #addresses: AddressOverrides;
-  /** Term and index of the leader's description; -1 if `#cluster` comes from elsewhere. */
+  /** The term and configuration index of the member list last reported by a leader, or -1 before any such report. */
   #term: Term = -1;
   #index: LogIndex = -1;
   /** Members, or other addresses of members, that only followers have named. */
@@ -30,7 +30,7 @@ export class KnownMembers {
     return this.#cluster;
   }
 
-  /** Where to look for the leader: at every member, then at the candidates. */
+  /** The servers to poll when looking for the leader: the known members, then those that only followers have reported. */
   get servers(): readonly Member[] {
     return [...this.#cluster.members, ...this.#candidates];
   }

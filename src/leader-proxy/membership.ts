@@ -20,7 +20,7 @@ import { callLeader, unservedReply, type SendAttempt } from "./leader-call.ts";
 /** The timeout of a call without a deadline. A new member may have much to catch up with. */
 const DEFAULT_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 500;
-/** How long a change may take to show in the frontend's view of the cluster. */
+/** The longest wait, after a membership change or transfer, for this process to learn the new members and leader. */
 const REFRESH_MS = 1000;
 /** The pause between two attempts of `admit`. */
 const PAUSE_MS = 100;
@@ -71,8 +71,9 @@ export class Membership {
   }
 
   /**
-   * Makes a running server a voter, whatever it is now. One server at a time. Rejects with RaftKvError:
-   * "failedPrecondition" if the leader refuses, "unknownOutcome" if it does after a doubtful attempt, or "unavailable".
+   * Adds or promotes a running server until it is a voter, one server at a time. Rejects with RaftKvError:
+   * "failedPrecondition" if the leader refuses, "unknownOutcome" if an earlier attempt may still take effect, or
+   * "unavailable".
    */
   admit(id: MemberId, deadline: Deadline, credentials: Credentials = NO_CREDENTIALS): Promise<void> {
     const connecting = this.#current.connect(deadline);

@@ -6,7 +6,7 @@ import type { Cluster } from "./cluster.ts";
 import { expectedError, RaftKvError } from "../base/errors.ts";
 import { GrpcError } from "../net/grpc/status.ts";
 
-/** The reason with which a member refuses Status until it serves. The message is MemberStatus.waitsFor. */
+/** The error reason with which a starting member rejects Status. The error's message says what the member is waiting for. */
 export const STARTING_REASON = "starting";
 
 /** Returns what a starting member is waiting for, from its Status error. Returns null for any other error. */
