@@ -38,7 +38,7 @@ export class CallIds {
   }
 }
 
-/** Returns the value of ROUTED_CALL. */
+/** Formats a write's retry ids as the value of the ROUTED_CALL metadata. */
 export function formatCallIds({ routerId, routerCall, pending }: RoutedCall): string {
   return `${routerId}/${routerCall}/${pending}`;
 }

@@ -35,7 +35,7 @@ export type ReleaseQuota = () => void;
 export interface ProposalGate {
   /** Whether quotas are being enforced. If not, every command passes, and `admit` must not be called. */
   readonly isActive: boolean;
-  /** Returns a release callback if the command is admitted, and otherwise the error for its client, or `LATER`. */
+  /** Returns a release callback if the command is admitted, and otherwise the error for its client, or `RETRY_LATER`. */
   admit(command: Buffer): ReleaseQuota | string;
 }
 
@@ -75,7 +75,10 @@ export class ForwardHandler {
     if (last !== null && from !== undefined) this.#node.awaitedBy(from, last.index);
   }
 
-  /** Appends commands until one is refused, and returns the last one. Calls `reply` once: at once if none was appended. */
+  /**
+   * Proposes commands until one is refused, and returns the log position of the last one appended. Calls `reply` once,
+   * when all appended commands have settled.
+   */
   propose(
     proposals: readonly Proposal[],
     checkedIndex: number,

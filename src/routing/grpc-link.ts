@@ -35,7 +35,7 @@ interface Clients {
   readonly leaderRequests: Client;
 }
 
-/** Returns the id of this process for CallIds. */
+/** Returns a random nonzero id that distinguishes this process's retry ids from those of other processes. */
 export function newRouterId(): number {
   return 1 + randomBytes(6).readUIntBE(0, 6);
 }

@@ -20,7 +20,10 @@ export interface Forward extends AuthorizedMessage {
 /** The reason why the leader refused a request without acting on it. */
 export type LeaderRefusal =
   | "notLeader"
-  /** The rights may have changed after `checkedIndex`. */
+  /**
+   * Permissions may have changed since the sender authorized the request at `checkedIndex`. The sender must catch up
+   * and retry.
+   */
   | "behind"
   | "overloaded"
   | "diskFull"
@@ -28,7 +31,7 @@ export type LeaderRefusal =
 
 interface LeaderReplyBase {
   readonly refusal: LeaderRefusal | null;
-  /** The least `checkedIndex` that the leader accepts. */
+  /** The log index of the last possible permission change. The leader refuses requests authorized at an earlier index. */
   readonly rightsIndex: LogIndex;
   /** A committed log position, from which the sender can advance its commit index without waiting for a heartbeat. */
   readonly committed: SnapshotPosition | null;

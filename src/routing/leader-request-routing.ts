@@ -8,8 +8,8 @@ import type { Writer } from "./pending-writes.ts";
 import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
 
 /**
- * How long to wait for a change to be applied locally. The wait is bounded because a removed member never applies its
- * removal.
+ * How long to wait for this member to apply a membership or similar change that the leader has confirmed. The wait is
+ * bounded because a removed member never applies its removal.
  */
 const MAX_APPLY_MS = 250;
 
@@ -70,7 +70,8 @@ export class LeaderRequestRouting {
         this.#attempts.delete(settle);
         resolve(reply);
       };
-      // A change is not aborted by a new term: it may cause that itself, and only the former leader knows the outcome.
+      // Keep waiting for a state-changing request even if the term changes. The request, such as MoveLeader, may cause
+      // the new term, and only the former leader knows its outcome.
       if (!isChange) this.#attempts.add(settle);
       this.#parts.link.ask(leaderId, leaderRequest, settle);
     });

@@ -32,7 +32,7 @@ export interface Writer {
   isAllowed(): boolean;
   /** The client's call. Absent for the member's internal writes. */
   readonly caller?: CallSource;
-  /** The write goes to no other member: it times out as soon as this one does not lead. */
+  /** If true, the write is never forwarded, and fails as soon as this member is not the leader. */
   readonly needsLeadership?: boolean;
 }
 

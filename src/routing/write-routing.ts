@@ -38,7 +38,7 @@ import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from
 import { needsSpace } from "../engine/kv/commands/declarations.ts";
 import { proposalOf } from "../engine/kv/commands/proposal.ts";
 
-/** The pause after a refusal, and the precision of deadlines. */
+/** The pause before retrying a request that the leader refused. Pending writes are checked for expiry at the same interval. */
 export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
@@ -46,8 +46,8 @@ const MAX_BATCH_BYTES = 256 * 1024;
 /** The limit on unanswered Forward messages. Pipeline allows more on high-latency links. */
 const MAX_IN_FLIGHT = 4;
 /**
- * A further message is pipelined only with this many writes, or a full batch of bytes, because it costs as much as
- * several writes.
+ * While a Forward message is in flight, another is sent only once this many writes, or a full batch of bytes, are
+ * queued. Each message costs as much as several writes.
  */
 const MIN_PIPELINED_WRITES = 6;
 /** Pending writes at this member may total this multiple of `maxPendingBytes`, the size of the leader's proposal queue. */
@@ -76,7 +76,10 @@ export class WriteRouting {
   #inFlight: Batch[] = [];
   /** Batches that are committed, and not applied here yet. */
   #committed: (readonly [index: LogIndex, batch: Batch])[] = [];
-  /** Writes on which the quotas could not decide yet. They are queued at the next tick, and hold up no others. */
+  /**
+   * Writes whose quota check the leader could not decide yet. They are requeued after RETRY_MS, so that they block no
+   * other writes.
+   */
   readonly #postponed: PendingWrite[] = [];
   #term: Term = 0;
   /** The index of a permission change that the leader reported. Nothing is sent until it is applied here. */
