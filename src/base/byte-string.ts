@@ -19,7 +19,10 @@ export function textOf(bytes: ByteString): string | null {
   return NOT_ASCII.test(bytes) ? decodeText(Buffer.from(bytes, "latin1")) : bytes;
 }
 
-/** Some bytes of a buffer. It costs far less than a view, or a string. */
+/**
+ * A slice of a buffer, described by its offset and length. Creating this object costs far less than creating a subarray
+ * or a string.
+ */
 export interface ByteRange {
   readonly bytes: Buffer;
   readonly start: number;

@@ -9,7 +9,7 @@ const MAX_BUDGET_MS = 60_000;
 /** A point in time on the clock of `performance.now()`, in milliseconds. */
 export type Deadline = number;
 
-/** The time that a call may take. */
+/** The timeout of a call, both as a duration and as a deadline. */
 export interface CallBudget {
   readonly ms: number;
   readonly deadline: Deadline;
@@ -24,7 +24,7 @@ export function remainingMs(deadline: Deadline): number {
   return Math.max(0, deadline - performance.now());
 }
 
-/** Returns `budgetMs` with its deadline. */
+/** Returns the server-side timeout of a call (see `budgetMs`), and the resulting deadline if the call starts now. */
 export function budgetFromNow(callerMs: number | null, defaultMs: number): CallBudget {
   const ms = budgetMs(callerMs, defaultMs);
   return { ms, deadline: deadlineIn(ms) };

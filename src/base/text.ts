@@ -31,7 +31,7 @@ export function isText(bytes: Uint8Array): boolean {
     const surrogate = bytes[at] === 0xed ? surrogateAt(bytes, at) : null;
     if (surrogate === null) continue;
     if (surrogate < 0xdc00 && (surrogateAt(bytes, at + 3) ?? 0) >= 0xdc00) return false;
-    // Makes the surrogate an ordinary character.
+    // Change the lead byte in the copy so that the surrogate becomes an ordinary character, which `isUtf8` accepts.
     copy[at] = 0xec;
   }
   return isUtf8(copy);

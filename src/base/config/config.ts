@@ -15,7 +15,7 @@ export interface Config {
   readonly baseAddress: string;
   /** The port of server 0. Server i has `basePort + i`. */
   readonly basePort: number;
-  /** Relative to the working directory, or absolute. */
+  /** The directory for persistent state, either absolute or relative to the working directory. */
   readonly stateDirectory: string;
   /** The ids that a frontend looks for when it finds no record of a cluster on disk. */
   readonly active: readonly number[];
@@ -41,7 +41,7 @@ export interface Config {
   readonly corruptCheckMs: number;
   readonly tokenLifetimeMs: number;
   readonly logLevel: LogLevel;
-  /** Whether a member counts the load of clients and prefixes. */
+  /** Whether a member keeps usage statistics for each client and each key prefix. */
   readonly hasAccounting: boolean;
   /** Thresholds above which a whole call, or its work in the store, is logged as slow. */
   readonly slow: { readonly callMs: number; readonly applyMs: number };
@@ -58,7 +58,7 @@ interface RaftTimes {
 export interface Limits {
   readonly maxKeyBytes: number;
   readonly maxValueBytes: number;
-  /** Writes that a leader accepts before they are committed, by number and by size. */
+  /** Limits on the number and the total size of the writes that a leader has accepted but not yet committed. */
   readonly maxPendingProposals: number;
   readonly maxPendingBytes: number;
 }
@@ -243,7 +243,7 @@ function checkPorts(
       `a port that leaves ${FrontEnd.port} to the frontend: server i has base_port + i`,
     );
   }
-  // Nothing listens on the source port, so its default collides with nothing.
+  // No process listens on `base_source_port`, so it is checked for collisions only if config.ini sets it explicitly.
   if (findSetting(iniSettings, "Servers", "base_source_port") === null) return;
   if (serverPorts.has(sourcePort) || sourcePort === FrontEnd.port) {
     refuse("base_source_port", sourcePort, "a port that neither the frontend nor an active server has");

@@ -12,7 +12,10 @@ export const optionalPath: ValueReader<string> = {
   read: readPath,
 };
 
-/** "memory", found in older files of other programs, means the default: state is always on disk. */
+/**
+ * Parses the path of the state directory. The value "memory", found in configuration files of other programs, selects
+ * the default directory, because state is always on disk.
+ */
 export const stateDirectory: ValueReader<string> = {
   expected: `the path of a directory, ${PATH_SYNTAX_HINT}`,
   read(text) {

@@ -7,7 +7,10 @@ export type AutoCompactionRetention =
   | { readonly mode: "periodic"; readonly ms: number }
   | { readonly mode: "revision"; readonly revisions: number };
 
-/** A number without a unit gets its meaning from the mode. */
+/**
+ * The value of --auto-compaction-retention. A number without a unit means hours in the mode "periodic", and revisions
+ * in the mode "revision".
+ */
 type RetentionValue = { readonly count: number } | { readonly ms: number };
 
 export const retentionValue: ValueReader<RetentionValue> = {

@@ -22,7 +22,8 @@ export const MEMBER_SETTINGS: RuntimeSettings = {
   BUN_JSC_heapGrowthMaxIncrease: "10",
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
-  // A heap below (1 - ratio) times this size gets no full collection. A member starts with 4 MB, and its log has up to 4 MiB.
+  // The runtime runs no full garbage collection while the heap is below (1 - minEdenToOldGenerationRatio) times this
+  // size, or 16 MB. That leaves space for a member's initial heap of 4 MB and up to 4 MiB of Raft log.
   BUN_JSC_largeHeapSize: "150000000",
   // Bun also collects every second, which would take a quarter of an idle member's CPU time.
   BUN_GC_TIMER_INTERVAL: "30000",

@@ -47,7 +47,10 @@ export function withCertificatesIn(directory: string, tls: TlsConfig): TlsConfig
   return { ...tls, clients: files, servers: files };
 }
 
-/** Returns the files for a command. It needs a certificate of its own only if the frontend asks for one. */
+/**
+ * Returns the TLS files in `directory` for a command-line client. The client certificate is optional, because not every
+ * frontend requires one.
+ */
 export function clientFilesIn(directory: string) {
   const files = certificateFilesIn(directory);
   return existsSync(files.cert) ? files : { ca: files.ca, cert: null, key: null };
@@ -59,7 +62,10 @@ function certificateFilesIn(directory: string): CertificateFiles {
   return { cert: at("tls.crt"), key: at("tls.key"), ca: at("ca.crt") };
 }
 
-/** Returns null if no path is given. `prefix` is that of the keys in config.ini. */
+/**
+ * Returns `files` if all paths are set, or null if none is, and throws otherwise. `prefix` ("" or "peer_") completes
+ * the setting names in the error message.
+ */
 function filesOf(files: CertificateFiles, prefix: string, path: string): CertificateFiles | null {
   const names = Object.keys(files) as readonly (keyof CertificateFiles)[];
   const missing = names.filter((name) => files[name] === "");

@@ -31,7 +31,7 @@ export interface Rotation {
 const TIMESTAMP_PATTERN = /^(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3})$/;
 
 export class RotatedLog {
-  /** Resolves when the full files are compressed, and the surplus ones deleted. */
+  /** Resolves when the rotated log files have been compressed, and those beyond the age or count limit deleted. */
   cleanupDone: Promise<void> = Promise.resolve();
   readonly #path: string;
   readonly #rotation: Rotation;

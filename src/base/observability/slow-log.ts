@@ -23,7 +23,7 @@ export class SlowLog {
     this.#schedule = later;
   }
 
-  /** Calls `describe` only for an event that may be logged. */
+  /** Records a slow event. `describe` builds its log fields, and is called only if the event may be logged. */
   add(tookMs: number, describe: () => LogFields): void {
     this.#count += 1;
     if (this.#count === 1) this.#schedule(() => this.#endPeriod(), PERIOD_MS);

@@ -1,7 +1,10 @@
 /** Finds the memory limit of the cgroups of this process, of version 1 or 2. Other systems than Linux have none. */
 import { readFileSync } from "node:fs";
 
-/** Returns the lowest memory limit; Infinity without one. `root` is for tests. */
+/**
+ * Returns the lowest memory limit of this process's cgroups, or Infinity if there is none. Tests pass `root` to use a
+ * fake /proc and /sys.
+ */
 export function cgroupMemoryBytes(root: string = ""): number {
   // Above memory.high, the kernel slows the process down until it is of no use.
   const files = ["memory.max", "memory.high", "memory.limit_in_bytes"];

@@ -2,7 +2,7 @@
 export interface DescriptorShares {
   /** Descriptors reserved for files, outgoing connections and the runtime. */
   readonly files: number;
-  /** The part of `files` for the value files that stay open. */
+  /** How many of the descriptors in `files` may be used to keep the value files of segments open. */
   readonly valueFiles: number;
   /** Descriptors reserved for peers and health probes, so that they can connect when clients have used up `connections`. */
   readonly spareConnections: number;
@@ -28,7 +28,7 @@ export function sharesOf(limit: number): DescriptorShares {
 
 let shares: DescriptorShares | null = null;
 
-/** Returns the shares of this process. */
+/** Returns how this process divides its limit of open file descriptors between files and connections. */
 export function descriptorShares(): DescriptorShares {
   if (shares !== null) return shares;
   const { userLimits } = process.report.getReport() as {

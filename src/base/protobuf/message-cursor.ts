@@ -145,7 +145,7 @@ export class MessageCursor {
     return this.bigInteger();
   }
 
-  /** Reads a string, bytes or a message, as a view if it is long. */
+  /** Reads the content of a length-delimited field. Long content shares memory with the message, and short content is copied. */
   view(): Buffer {
     const start = this.#skipBytes();
     return sliceOrCopy(this.bytes, start, this.at);

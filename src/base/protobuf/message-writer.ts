@@ -10,7 +10,10 @@ export type Field = readonly [number: number, value: FieldValue];
 type FieldValue = number | bigint | ByteString | Uint8Array;
 
 const INITIAL_CAPACITY = 16 * 1024;
-/** Larger buffers are not kept for the next message. A full batch of entries fits. */
+/**
+ * A buffer that has grown beyond this size is released instead of being reused for the next message. A full batch of
+ * Raft log entries stays below it.
+ */
 const MAX_RETAINED_BYTES = 1024 * 1024;
 
 /**
@@ -34,7 +37,10 @@ export class MessageWriter {
     return this.#bytes.length - this.#start;
   }
 
-  /** What was written is at the end of this buffer, from `start` on. The next change overwrites it. */
+  /**
+   * The buffer that holds the encoded message, from offset `start` to its end. The content is valid only until the
+   * writer is used again.
+   */
   get buffer(): Buffer {
     return this.#bytes;
   }
