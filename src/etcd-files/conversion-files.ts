@@ -10,8 +10,7 @@
  * store. The running server later replaces the file with a placeholder database (member-directory.ts).
  *
  * Recovery at startup, by what the directory contains:
- *   the marker and "member"                  RaftKV has never run, and etcd may have: erase RaftKV's files and start
- *   over
+ *   the marker and "member"                  RaftKV has never run, and etcd may have: erase RaftKV's files, start over
  *   the marker without "member"              finish step 4
  *   RaftKV's files and "member", no marker   refuse: each may have writes that the other lacks
  */
@@ -60,7 +59,8 @@ export async function replaceEtcdFiles(
   create: () => Promise<void>,
 ): Promise<string> {
   const { path } = etcd;
-  // Never erases a server that another process has converted and started meanwhile.
+  // Check again before erasing RaftKV's files, because another process may have converted the directory and started a
+  // server meanwhile.
   if (!(await needsConversion(fs, path)))
     throw new RaftKvError("failedPrecondition", `${path} is converted already`);
   const names = (await fs.listDirectory(path)) ?? [];

@@ -33,7 +33,7 @@ const ADVICE_IF_FENCED =
   'etcd still starts on its files. Start it, lift its fence with "raftkv follow fence ENDPOINTS --abort", put a key, raise the fence again, and stop etcd with SIGTERM';
 const ADVICE_IF_CORRUPT = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
 
-/** Returns the error for a directory that is left as it is. */
+/** Returns the error that explains why an etcd data directory was not converted, and what the operator can do. */
 export function notConvertedError(
   directory: string,
   why: string,
@@ -55,7 +55,7 @@ export interface EtcdDirectory extends AsyncDisposable {
   readonly isAuthEnabled: boolean;
   /** Whether etcd's writes are blocked by a fence (fence.ts). The converted cluster has no fence. */
   readonly isFenced: boolean;
-  /** Whether a clean stop leaves the index of the last entry in the database, as from 3.5 on. */
+  /** Whether etcd updates its consistent index for every applied log entry. That is true from etcd 3.5 on. */
   readonly recordsEveryEntry: boolean;
   /** Throws if the log has a write that the database lacks. */
   requireWholeLog(): void;
@@ -191,7 +191,7 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
     if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
     // Alarms are not converted.
     if (change.kind === "alarm") return true;
-    // Members are taken from the log (import-members.ts).
+    // The database need not have a member's published name and URLs, because import-members.ts reads them from the WAL.
     if (change.kind === "published") return true;
     if (change.kind === "member")
       return change.index <= commitIndex && (change.how !== "addLearner" || wasStored(bolt, change.id));
@@ -203,7 +203,10 @@ function findUnappliedIndex(bolt: BoltReader, later: EtcdLog["changes"], commitI
   return later.findLast((change) => !has(change))?.index ?? null;
 }
 
-/** Returns whether `id` never belonged to a member, which marks a fence. A real CORRUPT alarm names a member, or 0. */
+/**
+ * Returns whether the member id in a CORRUPT alarm never belonged to a member. Such an alarm was raised on purpose, as
+ * a fence against writes. A real alarm names a member, or 0.
+ */
 function isFenceMemberId(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
   const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
   const known = ["0", ...snapshot.configuration.keys(), ...snapshot.removed, ...logged];

@@ -31,7 +31,8 @@ export function corruptAlarmsIn(bolt: BoltReader): readonly EtcdId[] {
 export function unsettledChanges(changes: Changes, appliedIndex: number, fences: readonly EtcdId[]): Changes {
   const raisedAt = fences.flatMap((fence) => indexOfRaise(changes, appliedIndex, fence) ?? []);
   if (raisedAt.length < fences.length) return changes.filter(({ index }) => index > appliedIndex);
-  // A database with a fence has applied all entries before it, also those that etcd 3.4 does not record.
+  // If the database contains a fence alarm, etcd has applied every entry before the one that raised it, even if the
+  // consistent index of etcd 3.4 is lower.
   const reachedIndex = Math.max(appliedIndex, ...raisedAt);
   // Keep membership changes even if the database has them, because membership is rebuilt from the WAL.
   return withoutRefused(changes, fences).filter(

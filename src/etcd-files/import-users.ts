@@ -40,7 +40,7 @@ export function isAuthEnabledIn(bolt: BoltReader): boolean {
   const known: readonly string[] = Object.values(AUTH_KEYS);
   let isEnabled = false;
   for (const { key, value, offset } of bolt.items(BUCKETS.auth)) {
-    // Damage here must not open the cluster to everybody.
+    // Reject unknown keys and invalid flags, because corruption must not be read as "authentication is disabled".
     const name = key.toString("latin1");
     const isFlag = name === AUTH_KEYS.isEnabled;
     if (!known.includes(name) || (isFlag && (value.length !== 1 || value.readUInt8() > 1)))

@@ -79,7 +79,8 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
     auth,
     clusterInfo: new ClusterInfo(new Map(), [], SEGMENTS_VERSION),
   };
-  // The sections include the segments' checksums, so this checksum covers all data.
+  // The snapshot sections of the state include the checksums of all segments, so a checksum over the sections covers
+  // every key and value.
   let checksum = 0;
   for (const section of sectionsOf(state)) checksum = crc32(section, checksum);
   const { size } = bolt.file;

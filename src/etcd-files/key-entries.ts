@@ -19,7 +19,10 @@ export interface KeyEntry extends BoltEntry {
   readonly id: VersionId | null;
 }
 
-/** Yields the entries in revision order. `base` is the result of `store.baseVersions`. */
+/**
+ * Yields the entries of etcd's bucket "key" in revision order. `base` holds the ids of the versions that precede the
+ * retained history (`store.baseVersions`).
+ */
 export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
   const view = store.newView();
   let [revision, sub] = [0, 0];

@@ -23,7 +23,8 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
-    // The first step can run while a compaction is being applied, so it only pins the store.
+    // Yield right after freezing the store, because the caller may start this generator in the middle of applying a
+    // compaction.
     yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countAt(FULL_KEY_RANGE, revision, pace)) > 0;

@@ -2,14 +2,12 @@
  * Makes operations on etcd's directory "member" apply to RaftKV's files, which lie beside it. Scripts for etcd test for
  * that directory, and runbooks delete, move or replace it.
  *
- *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty
- *   store
+ *   member/snap/db           the placeholder: text with a random id. It makes etcd exit instead of serving an empty store
  *   raftkv-id                the same id, written after the placeholder, and empty until then
  *   raftkv-set-aside-<id>/   the data files whose placeholder was removed
  *
  * Actions at startup, by what the directory contains:
- *   raftkv-id, but no placeholder         set the data files aside, which leaves the directory empty or with etcd's
- *   files
+ *   raftkv-id, but no placeholder         set the data files aside, which leaves the directory empty or with etcd's files
  *   the placeholder of files set aside    set the current files aside, and move those back
  *   the placeholder of unknown files      refuse: it is a copy of "member", which holds no data
  *   neither                               nothing: release 0.1 refuses "member", so cluster version 1 has none
@@ -38,7 +36,10 @@ const PLACEHOLDER_TEXT = `This is no database and no backup. RaftKV has its data
 starting here with an empty store. For a backup, or to go back to etcd, use "etcdctl snapshot save".
 If "${ETCD_MEMBER_DIRECTORY}" is deleted or replaced, the next start sets the data aside.
 id: `;
-/** The size limit of a placeholder. Every real etcd database is larger. */
+/**
+ * The size limit of the placeholder file that RaftKV writes at the path of etcd's database. Every real etcd database is
+ * larger.
+ */
 const MAX_PLACEHOLDER_BYTES = 1024;
 
 /** The directories that data files were moved to and restored from. Each is null if there was no such move. */
@@ -56,23 +57,27 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
   return [...(snap ?? []), ...(wal ?? [])].some((name) => name !== "db.tmp");
 }
 
-/** Creates an empty raftkv-id, which marks new data files as needing a placeholder. */
+/**
+ * Creates an empty file "raftkv-id". It tells `writePlaceholderDb` that the new data files need a placeholder at the
+ * path of etcd's database.
+ */
 export async function planPlaceholderDb(fs: FileSystem, directory: string): Promise<void> {
   const path = `${directory}/${ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
 
 /**
- * Writes the placeholder with `newId`, unless the files already have an id. The caller holds the server's lock. Files
- * of release 0.1 get none unless "member" exists, so that 0.1 still reports their format, not "member", if it refuses
- * them.
+ * Writes the placeholder for etcd's database with `newId`, unless the data files already have an id. The caller holds
+ * the server's lock. A directory of release 0.1 gets no placeholder unless "member" exists, because after a downgrade
+ * 0.1 would complain about "member" instead of the data format.
  */
 export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
   if (!names.includes(ID_FILE) && !names.includes(ETCD_MEMBER_DIRECTORY)) return;
   if (await hasEtcdFiles(fs, directory)) return;
   const [own, idInPlaceholder] = [await readDataFilesId(fs, directory), await placeholderId(fs, directory)];
-  // These files already had a placeholder. If it is gone now, the next start handles that.
+  // Data files with an id have had a placeholder database before. If the operator has removed it, the next start sets
+  // the files aside.
   if (own !== null) return;
   if (!idInPlaceholder) {
     if (!(await hasMemberDirectory(fs, directory)))
@@ -164,7 +169,7 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
 async function move(fs: FileSystem, names: readonly string[], from: string, to: string): Promise<void> {
   for (const name of names) {
     await renameOver(fs, `${from}/${name}`, `${to}/${name}`, "requested");
-    // The new name becomes durable before the old one goes.
+    // Sync the target directory before the source directory, so that a crash cannot leave the file in neither.
     await fs.syncDirectory(to);
     await fs.syncDirectory(from);
   }

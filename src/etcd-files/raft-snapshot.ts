@@ -49,7 +49,7 @@ export async function readRaftSnapshot(
     return { index, configuration: new Map(), members: new Map(), removed: [], hasV2Keys: false };
   const path = `${directory}/${[term, index].map((number) => number.toString(16).padStart(16, "0")).join("-")}.snap`;
   const content = checkedContent(Buffer.from((await fs.readFile(path)) ?? []));
-  // From 3.5 on, the log has the configuration, too.
+  // From etcd 3.5 on, the WAL's snapshot record also has the ConfState, so it can stand in for a missing snapshot file.
   const configuration =
     nestedMessage(nestedMessage(content, 2), 1) ?? (needsFile ? null : nestedMessage(snapshot, 3));
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);

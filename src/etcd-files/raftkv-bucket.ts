@@ -73,8 +73,8 @@ function importStamps(bolt: BoltReader, stamps: Stamps): void {
 }
 
 /**
- * Adds the content of the bucket to what was `imported` from etcd's buckets. Leaves it out if it is stale, because etcd has run on
- * the file. Rejects as loadSnapshot.
+ * Adds the state in the bucket "raftkv" to the state that was `imported` from etcd's buckets. Ignores that bucket if
+ * etcd has since run on the file, which makes it stale. Rejects with the errors of `loadSnapshot`.
  */
 export async function withRaftkvBucket(
   bolt: BoltReader,
@@ -105,7 +105,10 @@ export async function withRaftkvBucket(
   };
 }
 
-/** Resolves to the state in the bucket; to null if there is none, or etcd has run on the file. Rejects as loadSnapshot. */
+/**
+ * Resolves to the state in the bucket "raftkv". Resolves to null if the bucket is missing, or is stale because etcd has
+ * run on the file. Rejects with the errors of `loadSnapshot`.
+ */
 export async function raftkvContent(bolt: BoltReader): Promise<SnapshotContent | null> {
   // A stored cluster version shows that etcd has run on the file: "etcdutl snapshot restore" does not write one.
   if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;

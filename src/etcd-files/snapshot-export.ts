@@ -27,8 +27,9 @@ import { AUTH_KEYS, BUCKETS, META_KEYS, REVISION_BYTES } from "./schema.ts";
 const STEP_KEYS = 1024;
 
 /**
- * Yields the file and then its SHA-256, which `remainingBytes` does not count. Yields null at the end of a step without a chunk.
- * The store must be frozen with its history. Throws RaftKvError if a value is damaged.
+ * Yields the chunks of an etcd snapshot file, and then its SHA-256, which `remainingBytes` does not count. A yielded
+ * null lets the caller return to the event loop. `state.store` must be a frozen view that includes the history. Throws
+ * RaftKvError if a value is damaged.
  */
 export function* etcdSnapshot(
   header: SnapshotHeader,

@@ -82,7 +82,7 @@ export function* bboltFile(
       continue;
     }
     if (!out.hasSpaceFor(node.pages)) yield* out.take();
-    // The root bucket comes last, and is one leaf.
+    // The root bucket fits into one leaf, which is the last node. Its elements are flagged as buckets.
     writeNode(out.add(node.pages), node, node.page === root ? BUCKET_ELEMENT : 0);
   }
   if (filled.nextPage !== counted.nextPage) {

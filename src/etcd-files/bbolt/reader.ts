@@ -22,7 +22,10 @@ import {
 } from "./page.ts";
 
 const MIN_PAGE_BYTES = 512;
-/** A leaf is split only when it has more than four values. So this allows values of 128 MiB. */
+/**
+ * The size limit of a tree node. bbolt splits a leaf only when it has more than four values, so this limit allows four
+ * values of 128 MiB.
+ */
 const MAX_NODE_BYTES = 512 * 1024 * 1024;
 const MAX_DEPTH = 64;
 const READ_AHEAD_BYTES = 128 * 1024;
@@ -200,7 +203,8 @@ export class BoltReader {
     for (const leaf of this.#leaves(root, visited, 0)) {
       const { bytes, offset } = leaf;
       const elementsEnd = PAGE_HEADER_BYTES + bytes.readUInt16LE(PAGE.count) * ELEMENT_BYTES;
-      // bbolt leaves no gaps, so this also finds a wrong count, position or length.
+      // bbolt packs keys and values without gaps. Requiring each key to start where the previous value ended therefore
+      // detects a corrupt count, position or length.
       let start = elementsEnd;
       for (let at = PAGE_HEADER_BYTES; at < elementsEnd; at += ELEMENT_BYTES) {
         const middle = start + bytes.readUInt32LE(at + LEAF_ELEMENT.keyLength);

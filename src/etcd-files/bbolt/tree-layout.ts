@@ -8,7 +8,7 @@
 import type { Pace } from "../../engine/kv/steps.ts";
 import { ELEMENT_BYTES, PAGE_HEADER_BYTES } from "./page.ts";
 
-/** bbolt takes the page size from the file, whatever the machine has. */
+/** The page size of the files that RaftKV writes. It works on every machine, because bbolt reads the page size from the file. */
 export const PAGE_BYTES = 4096;
 
 /** A leaf gets further pages until at most this share of it is empty. With one page each, values of 2 KB would waste half. */
