@@ -7,7 +7,7 @@ import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
 const DAY_MS = 86_400_000;
 const CHECK_MS = 5000;
 
-/** A port or a dialer. */
+/** A listening port or a dialer whose TLS certificates are monitored for expiry. */
 interface TlsUser {
   readonly tls: { readonly credentials: Pick<TlsCredentials, "ends"> } | null;
 }

@@ -1,6 +1,6 @@
 import type { Metadata } from "./grpc/metadata.ts";
 
-/** Returns the metadata with which an address is called: who calls, and the proof (auth/identity.ts). */
+/** Returns the gRPC metadata that identifies and authenticates the caller in calls to `address` (auth/identity.ts). */
 export type Credentials = (address: string) => Metadata;
 
 const NO_METADATA: Metadata = [];

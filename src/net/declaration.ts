@@ -16,7 +16,7 @@ export type FrontendRoute =
   | "localRead"
   /** Routed as "write", "read" or "localRead", depending on the request. */
   | "byRequest"
-  /** Waits in a queue at the leader, and keeps its position after a leader change. */
+  /** The call waits at the leader for a lock or an election, and keeps its position among the waiters after a leader change. */
   | "queued"
   /** The frontend has a dedicated handler for the method. */
   | "own";
@@ -45,7 +45,10 @@ interface MethodTraits {
    * the sending member's request limit may be higher.
    */
   readonly peer?: "queued" | "urgent" | "commands";
-  /** Callers send no grpc-timeout: the method is never queued, and is either frequent or has a deadline that moves. */
+  /**
+   * Callers omit the grpc-timeout header. The server never queues such a call, and either the method is so frequent
+   * that the header would be costly, or the caller may extend its deadline.
+   */
   readonly hidesTimeout?: true;
   /**
    * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. For peer methods used by every heartbeat, read
@@ -60,7 +63,10 @@ interface MethodTraits {
    * slow-request alert.
    */
   readonly untimed?: true;
-  /** Any request may have a large answer (api/etcd/kv/answer-size.ts). */
+  /**
+   * The response may be large regardless of the request, so the server always treats it as large
+   * (api/etcd/kv/answer-size.ts).
+   */
   readonly largeAnswer?: true;
   /** The method can be retried safely, although its route is not "read" or "localRead". */
   readonly isSafeToRetry?: true;
@@ -114,7 +120,10 @@ type DeclaredMethods<Name, Rows> = {
     : never;
 };
 
-/** The request of a method as the pipeline decodes it by the schema. A service without a schema gets the bytes. */
+/**
+ * The type of a method's request after the server has decoded it with the protobuf schema. For a service without a
+ * schema, it is the raw bytes.
+ */
 type GeneratedRequest<Name, M> = Name extends keyof Services
   ? Services[Name][M & keyof Services[Name]] extends RpcTypes<infer Request, unknown>
     ? Name extends `raft.${string}`

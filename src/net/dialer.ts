@@ -10,8 +10,8 @@ import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
 import type { HoldEnd } from "./grpc/server/client-hold.ts";
 
 /**
- * After this long without a response, a peer URL counts as failed, so the next dial tries another, even if this one is
- * cancelled.
+ * A peer URL is marked as failed after this long without a response. The next dial then tries another URL, even if the
+ * current dial is cancelled before it times out.
  */
 const URL_FAILOVER_MS = 900;
 
@@ -51,7 +51,10 @@ export class Dialer {
     return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
   }
 
-  /** Returns the IP address of a member without a lookup; null if its host is a name at which it has never answered. */
+  /**
+   * Returns the IP address of the member at `address` without a DNS lookup. `called` is the "host:port" that is
+   * actually dialed. Returns null for a host name at which the member has never answered.
+   */
   ipOf(address: string, called: string = address): string | null {
     const { host } = splitAddress(called);
     if (this.network.resolver.isAddress(host)) return host;

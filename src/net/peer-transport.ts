@@ -23,11 +23,14 @@ import type { ServerStatus, WireFetchValuesReply, WireHashStateReply } from "./w
 
 /** How long a follower may show no progress before entries are resent. Enough to store a full batch on a busy machine. */
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
-/** One entry can be far larger than a batch, so the follower gets more time to store it, as on a disk of 2 MiB/s. */
+/**
+ * The assumed write speed of a follower's disk, about 2 MiB/s. The AppendEntries timeout grows with the request's size
+ * at this rate, because a single entry can be far larger than a normal batch.
+ */
 const ENTRY_BYTES_PER_MS = 2048;
 /** The bandwidth assumed for the timeout of FetchValues, which repairs corrupt values: 0.5 Mbit/s. */
 const COPY_BYTES_PER_MS = 64;
-/** This can be short: a leader either confirms its leadership within a round trip, or soon loses it. */
+/** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
 const READ_INDEX_TIMEOUT_MS = 500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
 const CHUNK_TIMEOUT_MS = 5000;
@@ -68,8 +71,9 @@ export class PeerTransport implements Transport {
   #timer: Timer | null = null;
 
   /**
-   * `addressOf` returns a member's "host:port". `electionTimeoutMs` is the maximum election timeout. Votes have this
-   * deadline, and entries and reads at least this one, because it is raised for slow disks and networks.
+   * `addressOf` returns a member's "host:port". `electionTimeoutMs`, the maximum election timeout, is the timeout of
+   * RequestVote. It is also the minimum timeout of AppendEntries and ReadIndex, because operators raise it for slow
+   * disks and networks.
    */
   constructor(
     clusterId: string,
@@ -250,8 +254,9 @@ export class PeerTransport implements Transport {
   }
 
   /**
-   * Replaces the connections to get a fresh proof of the cluster secret. A connection keeps its first proof, which the
-   * peer rejects forever if it was made just before the peer began to listen.
+   * Reconnects to a peer that denied a call, in order to authenticate again. A connection keeps the credential that it
+   * derived from the cluster secret when it opened, and the peer rejects that credential forever if it was made just
+   * before the peer began to listen.
    */
   #reconnect(id: MemberId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;

@@ -25,18 +25,21 @@ export interface UrlChoice {
   readonly report: (hasAnswered: boolean) => void;
 }
 
-/** The reverse connections that a member offers to each peer: as many as that peer needs at once. */
+/**
+ * The number of reverse connections that a member opens to a peer that cannot dial it. It covers all connections that
+ * the peer needs at once.
+ */
 export const MAX_OFFERS = 8;
 
 interface Route {
   /** The URL for the next connection attempt. */
   next: ServerUrl;
-  /** Where the member has last answered, or has reported to be; null: nowhere. */
+  /** The URL at which the member last answered or said that it runs, or null if there is none yet. */
   answered: ServerUrl | null;
 }
 
 export class PeerUrls {
-  /** Returns the members. Until a server has its files, it knows none. */
+  /** Returns the cluster's members with their peer URLs. The list is empty until the server has opened its data files. */
   members: () => readonly PeerWithUrls[] = () => [];
   /** The URLs that the flags of this member advertise. */
   readonly own: readonly ServerUrl[];
@@ -92,8 +95,8 @@ export class PeerUrls {
   }
 
   /**
-   * Moves on from a plaintext URL that was rejected. A TLS port accepts the connection and rejects its calls, so
-   * dialing cannot tell.
+   * Switches to the member's next URL after a plaintext call was rejected as unauthenticated. Dialing cannot detect
+   * this case, because a TLS port accepts a plaintext connection and rejects only its calls.
    */
   refused(address: string): void {
     this.#advanceToNextUrl(address, ({ isTls }) => !isTls);
@@ -107,7 +110,7 @@ export class PeerUrls {
     if (found !== null) found.route.answered = url;
   }
 
-  /** Keeps a connection that a member has offered, until it is needed or closed. */
+  /** Stores a reverse connection, which member `id` opened so that this process can call it, until it is used or closed. */
   offered(id: number, connection: ByteStream): void {
     if (!this.members().some((member) => member.id === id)) return connection.destroy();
     const offers = this.#offers.get(id) ?? new Set();

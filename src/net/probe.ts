@@ -26,7 +26,7 @@ export async function probe(
   return { kind: "other", server: `server ${status.id} of ${cluster}` };
 }
 
-/** How a member calls the other members. */
+/** The dialer and the address lookup that a member needs to call other members. */
 interface Caller {
   readonly authenticator: { readonly dialer: Dialer };
   readonly addresses: { reached(member: Member): string };
@@ -65,7 +65,7 @@ export async function statusesAt(
   );
 }
 
-/** Makes one call to a member, on a connection of its own. Rejects as `RpcClient.call`. */
+/** Makes one call to a member on a temporary connection. Rejects with the errors of `RpcClient.call`. */
 export async function callMemberOnce<M extends keyof ServiceRpcs["KeyValueStore"]>(
   dialer: Dialer,
   address: string,

@@ -63,7 +63,7 @@ export class RpcClient<S extends ServiceName> {
     this.#service = service;
     this.dialer = dialer;
     this.grpc = dialer.newClient(address, {
-      // The answer to a range may have any size.
+      // Do not limit the response size, because a Range response can be arbitrarily large.
       maxMessageBytes: Infinity,
       ...settings,
       // Credentials are computed per connection, because a proof of the cluster secret is bound to the dialed address.

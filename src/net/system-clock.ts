@@ -1,7 +1,7 @@
 import type { Clock } from "../base/clock.ts";
 import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
 
-/** About 25 days. The event loop runs a timer with a longer delay at once. */
+/** The longest delay that setTimeout supports, about 25 days. A timer with a longer delay would fire at once. */
 const MAX_DELAY_MS = 2 ** 31 - 1;
 
 export const systemClock: Clock = {

@@ -4,7 +4,10 @@ import type { ServerStatus } from "./wire/wire.ts";
 
 type ClusterMembership = Pick<ServerStatus, "clusterId" | "members">;
 
-/** Returns whether the cluster of a server has members, and none at these addresses. It may still know them by other names. */
+/**
+ * Returns true if a server reports a member list that contains none of `addresses`. Its cluster may still know those
+ * machines under other names.
+ */
 export function hasNoMemberAt({ members }: ClusterMembership, addresses: readonly string[]): boolean {
   return members.length > 0 && !members.some(({ address }) => addresses.includes(address));
 }
@@ -22,7 +25,10 @@ export function majorityClusterAnswers<T extends { readonly clusterId: string }>
   return clusters.find(({ length }) => length >= majority(asked)) ?? null;
 }
 
-/** Returns the statuses of the cluster that `addresses` mean; null if that is not clear. */
+/**
+ * Returns the statuses from the one cluster that `addresses` refer to. Returns null if several clusters answered and
+ * none is clearly the intended one.
+ */
 export function targetClusterStatuses<T extends ClusterMembership>(
   statuses: readonly T[],
   addresses: readonly string[],

@@ -29,7 +29,8 @@ export function clientTls(
 /** Loads the TLS settings for listening. Throws RaftKvError "failedPrecondition" for unusable files. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
   const { files, protocol, onProblem, allowsWeak, ...others } = options;
-  // A resumed session would keep the client's certificates of its first handshake, also if they have expired or were renewed since.
+  // Disable session resumption if client certificates are required. A resumed session would keep the certificate of its
+  // first handshake, even after it has expired or been renewed.
   const secureOptions = needsClientCertificate ? constants.SSL_OP_NO_TICKET : 0;
   return {
     ...others,

@@ -13,7 +13,10 @@ import { verifyPeerIdentity } from "./identity-check.ts";
 import type { Network, DialRoute } from "./network.ts";
 import type { DialSuccess, DialFailure, IdentityCheckResult, MemberIdentity } from "./outcome.ts";
 
-/** The connection attempt delay of RFC 8305, shortened so that a probe can get past two dead addresses before it times out. */
+/**
+ * The delay before the host's next IP address is dialed. It is shorter than in RFC 8305, so that a status request can
+ * get past two dead addresses before it times out.
+ */
 const NEXT_ADDRESS_MS = 150;
 const UNNEEDED_CLOSE_REASON = "the connection is not needed any more";
 
@@ -143,8 +146,8 @@ export class Dial {
   }
 
   /**
-   * Returns a connection to a process that reported no identity. A member without data must still get its cluster's
-   * calls, or it could bootstrap a second cluster.
+   * Returns an open connection to a process that reported no member identity, as a last resort. A member without data
+   * has no identity, but must still receive its cluster's calls, or it could bootstrap a second cluster.
    */
   #unverifiedConnection(): DialSuccess | undefined {
     return this.#tried

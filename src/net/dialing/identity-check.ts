@@ -48,7 +48,8 @@ function outcomeOfStatus(
 }
 
 function outcomeOfError({ error }: CallEnd): IdentityCheckResult | DialFailure {
-  // A port gives this status to every call of a connection that its TLS settings refuse.
+  // A server answers UNAUTHENTICATED to every call on a connection that violates its TLS settings, so this status means
+  // a TLS failure.
   if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };
   if (error === NEEDS_HTTP2) return { cause: "refused", detail: error.message };
   if (error?.status === STATUS.deadlineExceeded) return { cause: "silent", detail: error.message };

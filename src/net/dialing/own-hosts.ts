@@ -6,7 +6,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 import { pause } from "../../base/clock.ts";
 import type { Network } from "./network.ts";
 
-/** DNS may need this long for the address of a machine that has just started. */
+/** How long to wait for the listen host name to resolve to this machine. DNS records can lag after a machine has started. */
 const DNS_WAIT_MS = 30_000;
 const RETRY_MS = 500;
 
@@ -24,7 +24,8 @@ export async function listenByName(
     const addresses = await resolver.resolve(name);
     const own = [...new Set(addresses.filter(isOfThisMachine))];
     if (own.length > 0) return listen([...own, ...further]);
-    // The system may allow an address that no interface has, such as a virtual IP.
+    // No network interface has a resolved address. Try to listen anyway, because the system may allow binding to a
+    // virtual IP.
     const outcome =
       addresses.length > 0
         ? await listen([...addresses, ...further]).catch(describeError)

@@ -71,8 +71,8 @@ export class Peer {
   }
 
   /**
-   * Returns the IP addresses to try, best first. Guesses are included only with `verifiesIdentity`, since an identity check
-   * makes them safe.
+   * Returns the IP addresses to dial, best first. Addresses that DNS did not return are guessed only with
+   * `verifiesIdentity`, because the caller then detects a wrong member.
    */
   candidates(address: string, resolved: readonly string[], verifiesIdentity: boolean): readonly string[] {
     const last = this.lastIp(address);
@@ -165,7 +165,7 @@ export class Peers {
     this.#clock = clock;
   }
 
-  /** Returns null unless a member is expected at this address. */
+  /** Returns the connection state of the member that is expected at `address`, or null if none is. */
   at(address: string): Peer | null {
     return this.#byAddress.get(address) ?? null;
   }

@@ -12,7 +12,7 @@ const PROBE_MS = 1000;
 
 export async function probePort(address: string): Promise<PortState> {
   const { host, port } = splitAddress(pinnedAddress(address));
-  // A refusal at a former address would not show that the process has stopped.
+  // Bypass stale DNS answers: a refused connection at a former IP address would not show that the process has stopped.
   const ips = await Promise.race([OS_NETWORK.resolver.resolveAfresh(host), Bun.sleep(PROBE_MS)]);
   const states = await Promise.all(
     (ips ?? []).map(async (ip) => {

@@ -19,9 +19,9 @@ export interface NameSource {
  * address changes.
  */
 const CACHE_TTL_MS = 500;
-/** How long a lookup may take before the last answer is used instead. */
+/** How long to wait for a DNS lookup before falling back to the cached addresses. */
 const GRACE_MS = 200;
-/** A lookup that takes longer is reported. */
+/** `problemOf` reports a DNS lookup as unanswered once it has taken this long. */
 const SLOW_MS = 2000;
 
 interface CacheEntry {
@@ -46,12 +46,12 @@ export class Resolver {
     return this.#source.isAddress(host);
   }
 
-  /** Returns the last answer, however old it is. */
+  /** Returns the host's IP addresses from its last successful lookup, however old they are. */
   cachedAddresses(host: string): readonly string[] {
     return this.isAddress(host) ? [host] : this.#entryOf(host).addresses;
   }
 
-  /** Returns why the last answer may be out of date; null: lookups work. */
+  /** Returns a description of the host's failed or slow DNS lookup, or null if lookups work. */
   problemOf(host: string): string | null {
     const { problem = null, lookup = null } = this.#names.get(host) ?? {};
     const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_MS;

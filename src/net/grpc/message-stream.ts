@@ -1,7 +1,7 @@
 import type { Content } from "./http2/stream.ts";
 import type { GrpcError } from "./status.ts";
 
-/** What a received message takes in memory beside its bytes. */
+/** The estimated memory overhead of a received message, in addition to its content. */
 export const MESSAGE_OVERHEAD_BYTES = 128;
 
 /** What ServerCall and ClientCall have in common. */

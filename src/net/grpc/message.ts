@@ -21,7 +21,10 @@ export function frameMessage(message: Uint8Array): Buffer {
   return fillPrefix(framed);
 }
 
-/** Longer messages are not copied to put their prefix before them. */
+/**
+ * A message up to this size is copied into one buffer with its length prefix. For a longer one, the prefix is sent
+ * separately.
+ */
 const MAX_COPIED_BYTES = 16 * 1024;
 
 /** Sends a message with a length prefix. The caller must not modify `message` afterwards. */
@@ -125,7 +128,7 @@ export class MessageReader extends RecordReader {
   }
 
   protected record(bytes: Buffer, at: number, end: number): void {
-    // An earlier message of the same bytes may have ended the call.
+    // An earlier message in the same DATA frame may have ended the call.
     if (this.#stream.isClosed) return;
     if (this.#stream.messages !== null) this.#stream.messages.received += 1;
     const message = this.#detachMessage(bytes, at + PREFIX_BYTES, end);
@@ -135,8 +138,9 @@ export class MessageReader extends RecordReader {
   }
 
   /**
-   * Returns a message that can be kept. One that fits into a frame is part of what the socket delivered, which may be a thousand
-   * times as large. So it is copied, unless it is nearly all of that. A larger message already has a buffer of its own.
+   * Returns a message that the receiver can keep without retaining much other memory. A small message lies in the
+   * socket's read buffer, which may be a thousand times as large, so it is copied unless it nearly fills that buffer. A
+   * message larger than a frame already has its own buffer.
    */
   #detachMessage(bytes: Buffer, start: number, end: number): Buffer {
     const byteLength = end - start;

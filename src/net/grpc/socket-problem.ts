@@ -27,8 +27,8 @@ export function socketProblem({ message }: Error): string {
 export class TlsError extends Error {}
 
 /**
- * Explains an error of `Bun.connect`, which also reports ECONNREFUSED for a machine or a network that cannot be reached. `isSent`: the
- * error came after that function had returned. Only then can it be from another machine.
+ * Returns a clearer error for a failure of `Bun.connect`, which reports ECONNREFUSED even for an unreachable machine or
+ * network. `isSent` is true if the error arrived asynchronously. Only such an error can come from the remote machine.
  */
 export function connectError(
   cause: NodeJS.ErrnoException,

@@ -25,7 +25,7 @@ export const STATUS = {
 /** The trailer with the reason of a GrpcError. */
 export const REASON_TRAILER = "error-reason";
 
-/** Marks an error that lost data has caused, although its status is not DATA_LOSS. */
+/** The name of a trailer that marks an error as caused by data loss, even though its gRPC status is not DATA_LOSS. */
 export const DATA_LOSS_TRAILER = "error-data-loss";
 
 /** A call that did not succeed. Handlers throw it to choose what the client gets. */
@@ -59,7 +59,10 @@ export function isDataLoss(error: GrpcError): boolean {
   return error.status === STATUS.dataLoss && error.reason !== CORRUPT_MEMBER_ERROR.reason;
 }
 
-/** Returns what a call ends with when its handler throws; null for a bug. A damaged file has stopped its server already. */
+/**
+ * Converts an exception from a handler to the call's gRPC error, or returns null if it is a bug. A corruption error
+ * needs no further action here, because it has already stopped the server.
+ */
 export function callErrorOf(error: unknown): GrpcError | null {
   if (isCorruptionError(error)) return CORRUPT_MEMBER_ERROR;
   return error instanceof GrpcError ? error : null;

@@ -14,9 +14,12 @@ export interface ByteStream extends EventEmitter {
   readonly remotePort?: number | undefined;
   readonly localAddress?: string | undefined;
   readonly localPort?: number | undefined;
-  /** Why no request is served on this connection; null or missing: requests are served. */
+  /**
+   * The reason why requests on this connection are rejected, such as a missing client certificate. It is null or absent
+   * if they are served.
+   */
   readonly refusal?: string | null;
-  /** The certificate of a trusted CA that the client has; null or missing: it has shown none. */
+  /** The client's verified certificate, or null or absent if the client presented none. */
   readonly certificate?: X509Certificate | null;
   /** Whether both ends are in this process (memory-socket.ts). */
   readonly isInternal?: boolean;
@@ -55,7 +58,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   get remoteAddress(): string | undefined {
-    // A port on "::" reports IPv4 addresses in this form.
+    // Strip the "::ffff:" prefix with which a dual-stack listener reports IPv4 addresses.
     return this.#socket?.remoteAddress?.replace(/^::ffff:(?=\d+\.)/, "");
   }
 

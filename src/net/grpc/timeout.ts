@@ -18,7 +18,7 @@ export function parseTimeout(text: string): number | null {
   const unitMs = UNIT_MS[text.charAt(digits)];
   if (unitMs === undefined || digits < 1 || digits > 8) return null;
   let value = 0;
-  // Most calls have a timeout: this is several times as fast as a regular expression.
+  // Parse the digits by hand. Most calls carry this header, and a regular expression is several times slower.
   for (let at = 0; at < digits; at++) {
     const digit = text.charCodeAt(at) - 0x30;
     if (digit < 0 || digit > 9) return null;
@@ -27,7 +27,7 @@ export function parseTimeout(text: string): number | null {
   return Math.min(value * unitMs, MAX_TIMER_MS);
 }
 
-/** Returns the header for at least 1 ms, rounded up. */
+/** Formats `ms` as a value of the grpc-timeout header, rounded up to at least 1 ms. */
 export function formatTimeout(ms: number): string {
   const wholeMs = Math.max(1, Math.ceil(ms));
   return wholeMs < 1e8 ? `${wholeMs}m` : `${Math.min(99_999_999, Math.ceil(ms / 1000))}S`;

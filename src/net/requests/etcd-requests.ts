@@ -99,7 +99,10 @@ export const ELECTION: RequestFormat<ByteString> = {
   keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
 };
 
-/** Returns the keys under "<name>/". `keysWithPrefix` takes quadratic time: 4.7 s for a name of 80,000 bytes 0xff. */
+/**
+ * Returns the key range "<name>/" that holds the waiters of a lock or election. It avoids `keysWithPrefix`, which takes
+ * quadratic time: 4.7 s for a name of 80,000 bytes 0xff.
+ */
 export function queueOf(name: ByteString): KeyRange {
   return { start: `${name}/`, end: `${name}0` };
 }

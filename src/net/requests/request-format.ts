@@ -37,7 +37,10 @@ export interface RequestFormat<Request> {
   keys?(request: Request): KeyAccess;
 }
 
-/** Stands for the generated type of a request, which `service` in declaration.ts puts in its place. */
+/**
+ * A placeholder for the type of a request that is decoded by its protobuf schema. `service` in declaration.ts replaces
+ * it with the generated type.
+ */
 export type BySchema = "bySchema";
 
 /** For a method that neither reads nor writes keys. */

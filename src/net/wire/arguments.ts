@@ -41,8 +41,9 @@ export function parsePut(message: KeyValue, limits: TextLimits): PutCommand {
 }
 
 /**
- * Checks a write that a frontend forwards. The leader checks whether the value is valid text; decoding it here, too, took
- * 1 µs. The ids of frontends are not checked: this frontend replaces them. Throws RaftKvError "invalidArgument".
+ * Validates a Put before a frontend forwards it. Checking that the value is UTF-8 is left to the leader, which saves 1
+ * µs. The frontend retry ids in the message are not checked, because this frontend overwrites them. Throws RaftKvError
+ * "invalidArgument".
  */
 export function checkPut(message: KeyValue, limits: TextLimits): void {
   parseKey(message.key, limits);
@@ -98,6 +99,6 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
   throw invalid(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
 }
 
-/** The highest `seconds` and `limit` of TopArgs. */
+/** Upper limits on the sampling time and the number of rows in a Top request, which lists the heaviest load. */
 export const MAX_SECONDS = 30;
 export const MAX_ROWS = 200;

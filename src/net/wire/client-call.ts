@@ -7,12 +7,18 @@ export const CLIENT_CALL = "raftkv-client-call";
 export interface ClientRetryIds {
   /** 32 random hex digits. Only a hash of them is in the log. */
   readonly secret: string;
-  /** The UTF-8 bytes of a user's name, in hex. No other user can use the ids. "": only the secret protects them. */
+  /**
+   * The user who owns these retry ids, as the hex-encoded UTF-8 bytes of the name. No other user can use the ids. If it
+   * is "", only `secret` protects them.
+   */
   readonly user: string;
   /** This write's sequence number, and the lowest number that the client may still resend. */
   readonly call: number;
   readonly pending: number;
-  /** Set if an earlier attempt may have taken effect: a revision that the store had before the first one. */
+  /**
+   * A store revision from before the write's first attempt. It is set only on a retry whose earlier attempt may have
+   * taken effect.
+   */
   readonly sinceRevision: number | null;
 }
 

@@ -92,7 +92,8 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
     prevLogTerm: checkedCounter("prevLogTerm", args.prevLogTerm),
     entries: args.entries.map((cursor, position) => entryFromWire(prevLogIndex + 1 + position, cursor)),
     leaderCommit: checkedCounter("leaderCommit", args.leaderCommit),
-    // Only the sender uses the round, so it is not transmitted.
+    // The round number is not transmitted, because only the leader uses it, to match a reply to the heartbeat round of
+    // its request.
     round: 0,
     history: args.history ?? undefined,
     runId: args.runId,
@@ -164,7 +165,7 @@ function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
 const ENTRY = 1;
 
 export function entriesToWire(entries: readonly Entry[]): Buffer {
-  // The writer fills its buffer from the end.
+  // Write the entries in reverse order, because MessageWriter encodes back to front.
   const writer = new MessageWriter();
   for (const entry of entries.toReversed()) writer.messageField(ENTRY, () => writeEntry(writer, entry));
   return writer.buffer.subarray(writer.start);

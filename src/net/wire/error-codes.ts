@@ -11,9 +11,12 @@ interface ErrorRow {
   /** The code in a raft.proto reply. If several rows share one, it decodes to the first of them. */
   readonly wire: Exclude<WireCode, "OK">;
   readonly status: Status;
-  /** The statuses that are read as this kind. gRPC itself sends some of them, also after the call has taken effect. */
+  /**
+   * The gRPC statuses that a client maps to this error code. gRPC itself can produce some of them, even after the call
+   * has taken effect.
+   */
   readonly readFrom?: readonly Status[];
-  /** Tells this kind from another one with the same status. */
+  /** The reason trailer that distinguishes this error code from others with the same gRPC status. */
   readonly reason?: Reason;
 }
 

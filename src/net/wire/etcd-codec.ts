@@ -21,7 +21,10 @@ const OPTIONS: CodecOptions = {
   maxFields: Infinity,
 };
 
-/** A generated type as OPTIONS decodes it. */
+/**
+ * The type of a generated protobuf message after decoding with OPTIONS: strings and bytes become ByteString, and enums
+ * become numbers.
+ */
 export type Decoded<Value> = Value extends Buffer
   ? ByteString
   : Value extends string

@@ -19,9 +19,12 @@ import type {
 type Incoming<M> = { readonly [Field in keyof Required<M>]: M[Field] };
 
 export interface FastCodec<M> {
-  /** Returns false, and writes nothing, if the message has a rare field. */
+  /** Encodes the message. Returns false without writing if it has a field that this fast path does not support. */
   readonly write: (out: MessageWriter, message: Outgoing<M>) => boolean;
-  /** Returns null if the message has a rare field. The cursor has then moved. */
+  /**
+   * Decodes a message. Returns null if it has a field that this fast path does not support, in which case the cursor
+   * has already advanced.
+   */
   readonly read: (cursor: MessageCursor) => Incoming<M> | null;
 }
 
@@ -113,7 +116,10 @@ class ScannedFields {
 
 const scanned = new ScannedFields();
 
-/** No field has the number 0, so its bit says that the message has CLUSTER_ID. */
+/**
+ * The bit in a mask of expected fields which says that the message may have a cluster id. Bit 0 is free, because no
+ * protobuf field has the number 0.
+ */
 const HAS_CLUSTER_ID = 1;
 
 function bitsOf(numbers: Readonly<Record<string, number>>): number {

@@ -60,8 +60,8 @@ export const MOMENT: ServedRpc<RevisionTimeQuery, RevisionTime> = {
 };
 
 function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
-  // These ranges are empty, but as rangeEnd, "" means one key and "\0" means no upper bound. Send another empty range
-  // instead.
+  // A range that ends at "" or "\0" is empty. In `rangeEnd`, however, those values mean a single key and no upper
+  // bound, so send a different empty range.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
   return { key: start, rangeEnd: end ?? "\0" };
 }

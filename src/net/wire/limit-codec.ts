@@ -10,7 +10,10 @@ export interface LimitChange {
   readonly former: Limit | null;
 }
 
-/** The current usage of one measure of a limit. raft.proto documents the fields. */
+/**
+ * The current usage of one quantity that a quota or rate limit restricts, such as the number of keys. raft.proto
+ * documents the fields.
+ */
 export interface MeasureUse {
   readonly measure: Measure;
   readonly used?: number | undefined;

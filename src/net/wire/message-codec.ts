@@ -18,7 +18,7 @@ import { invalid } from "../../base/received.ts";
 const INTEGER = 0;
 const WITH_LENGTH = 2;
 
-/** The option of a field of type bytes that is received as a MessageCursor, which spares a copy. */
+/** The name of a schema option for bytes fields. A field with this option is decoded as a MessageCursor, which avoids a copy. */
 export const AS_CURSOR = "asCursor";
 
 type Message = Record<string, unknown>;
@@ -99,7 +99,8 @@ export class MessageCodec<M extends object = object> {
   }
 
   private constructor(type: protobuf.Type, options: CodecOptions) {
-    // The codec is registered before its fields, because a transaction can contain transactions.
+    // Cache this codec before building those of its fields, so that a recursive message such as TxnRequest does not
+    // recurse forever.
     codecs.set(options, (codecs.get(options) ?? new Map()).set(type, this));
     this.#maxFields = options.maxFields;
     this.#shortcut = options.shortcuts?.[type.fullName] as FastCodec<M> | undefined;
@@ -256,7 +257,8 @@ function fieldOf(field: protobuf.Field, options: CodecOptions): Field {
   if (field.getOption(AS_CURSOR) === true) kind = "cursor";
   assert(kind !== undefined, `${field.fullName} has an unsupported type`);
   const hasLength = !INTEGER_KINDS.includes(kind as IntegerKind);
-  // Packed lists are not decoded. The only one has the filters of a watch, and servers decode that request by hand.
+  // Packed repeated fields are not supported. The only one is `filters` of a watch request, which servers decode by
+  // hand.
   assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : ABSENT[kind];

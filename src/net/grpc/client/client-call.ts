@@ -61,9 +61,15 @@ export class ClientCall implements StreamListener {
   readonly #onTimeout: (call: ClientCall) => void;
   readonly #deadlineMs: number;
   #timer: ReturnType<typeof setTimeout> | null;
-  /** The pacer whose progress extends the deadline. Null if the connection is not paced, or the server has read the request. */
+  /**
+   * The connection's pacer, which limits unacknowledged bytes. The call's deadline is extended while the pacer sees the
+   * server read data. Null if there is no pacer, or once the server has read the whole request.
+   */
   #pacer: Pacer | null = null;
-  /** An upper bound on where this request ends, as a value of the pacer's `sentBytes`. */
+  /**
+   * The pacer's count of sent bytes after this request left the queue. Once that many bytes are acknowledged, the
+   * server has read the whole request.
+   */
   #pacedEnd = Infinity;
   #stream: Stream | null = null;
   #sentAtMs = Infinity;
@@ -123,7 +129,7 @@ export class ClientCall implements StreamListener {
     else this.#stream.sendData(content, isLast);
   }
 
-  /** Sends a framed message in two parts. See `Stream.sendAtOnce`. */
+  /** Sends a framed gRPC message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now. */
   sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return this.#stream?.sendAtOnce(head, rest) === true;
   }
@@ -178,7 +184,7 @@ export class ClientCall implements StreamListener {
     this.#stream?.replenishWindow();
   }
 
-  /** Asks the handler again whether it `admits` the message that is arriving. */
+  /** Resumes a partly received response message if the handler's `admits` now accepts its size. */
   allowRest(): void {
     if (!this.#isOver) this.#reader?.allowRest();
   }
@@ -230,7 +236,10 @@ export class ClientCall implements StreamListener {
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }
 
-  /** Extends the deadline if the server has read paced data within the timeout. Returns whether it did. */
+  /**
+   * Extends the deadline of a slow upload if the server has acknowledged data within the timeout. Returns whether the
+   * deadline was extended.
+   */
   #extendDeadline(): boolean {
     const pacer = this.#pacer;
     if (pacer === null) return false;

@@ -46,7 +46,7 @@ export function openPlain(address: string, ip?: string): ByteStream {
   return connectTcp(host, port);
 }
 
-/** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
+/** Opens a TLS connection to `address`, at `ip` if given. The server's certificate must match the host in `address`. */
 export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
   if (tls.allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address, ip);
   const { host, port } = destination(address, ip);

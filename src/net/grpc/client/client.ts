@@ -88,7 +88,10 @@ export class GrpcClient {
     if (this.#connection === null) this.#connect();
   }
 
-  /** Tries a new connection if new calls still go to this one. The new one takes over when the server has answered on it. */
+  /**
+   * Dials a replacement for `connection`, unless it has already been replaced. The replacement takes over once the
+   * server has answered on it.
+   */
   replace(connection: ClientConnection): void {
     if (this.#connection === connection) this.#connect();
   }

@@ -43,7 +43,10 @@ export class Multiplexer implements ResponseHandler {
   #timer: ReturnType<typeof setTimeout> | undefined;
   #timerAtMs = Infinity;
 
-  /** The connection must be able to open a stream. `onTimeout` is called when the deadline of a call has passed, before its `done`. */
+  /**
+   * Opens the stream that the multiplexed calls share, so `connection.canOpen` must be true. When a call times out,
+   * `onTimeout` is called before the call's `done`.
+   */
   constructor(
     connection: Http2Connection,
     fields: FixedFields,

@@ -20,11 +20,17 @@ import { Multiplexer } from "./multiplexer.ts";
 
 export interface GrpcConnectionSettings {
   readonly maxMessageBytes: number;
-  /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
+  /**
+   * The keepalive interval. A server that sends nothing for this long gets a PING, and has the same time again to
+   * answer. The default is one minute.
+   */
   readonly silenceMs?: number;
   /** The initial flow-control window for each response. Default: 1 MiB. */
   readonly streamWindowBytes?: number;
-  /** Requests are paced (pacer.ts), and the timeout of a call starts again whenever the server has read more of them. */
+  /**
+   * If set, large requests are sent only as fast as the server reads them (pacer.ts). A call's timeout then restarts
+   * whenever the server has read more data.
+   */
   readonly pace?: PaceListener | undefined;
 }
 
@@ -46,7 +52,7 @@ export class SocketConnection implements ClientConnection {
   readonly #multiplexers = new Map<string, Multiplexer>();
   #user: ConnectionUser | null = null;
   #isDraining = false;
-  /** `receivedAtMs` at the start of the last call. */
+  /** The value of `receivedAtMs` when the last call started. While both are equal, nothing has been received since that call. */
   #calledAfterMs = -Infinity;
 
   /** `timeoutMs`: how long the server may take for its first frame. */
@@ -60,7 +66,7 @@ export class SocketConnection implements ClientConnection {
     this.address = address;
     this.#maxMessageBytes = settings.maxMessageBytes;
     let state: ConnectFailure["cause"] | "ready" | null = null;
-    // Register these listeners before the Connection's, so that `state` is set when it calls `onClose`.
+    // Register these listeners before the Http2Connection's, so that `state` is set when it calls `onClose`.
     socket.on("error", (error: Error) => (state ??= causeOf(error)));
     for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
     this.#connection = new Http2Connection(socket, {
@@ -179,7 +185,7 @@ function causeOf(error: Error): ConnectFailure["cause"] {
   return isRefusal(error) ? "refused" : "silent";
 }
 
-/** Returns a connector that uses one socket of `open` for each attempt. */
+/** Returns a connector that calls `open` to create a new socket for each connection attempt. */
 export function socketConnector(
   address: string,
   settings: GrpcConnectionSettings,

@@ -47,7 +47,7 @@ type ParserState = "head" | "body" | "size" | "chunk" | "chunkEnd" | "trailers" 
 export class RequestReader {
   /** The request line and headers, or null until they have fully arrived. */
   head: Head | null = null;
-  /** What the request takes in memory. */
+  /** The estimated memory that the request occupies so far, in bytes. */
   heldBytes = 0;
   #part: ParserState = "head";
   /** The bytes received so far of an incomplete header section or line. */

@@ -4,7 +4,10 @@ import { BadRequest, CHUNK_OVERHEAD_BYTES, RequestReader, type Head } from "./ht
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-/** Copying a longer chunk costs more than two more writes do. */
+/**
+ * A response chunk up to this size is copied into one buffer with its chunked-encoding framing. For a larger chunk,
+ * three separate writes are cheaper than the copy.
+ */
 const MAX_COPIED_BYTES = 64 * 1024;
 
 /** A request that is not gRPC. */
@@ -46,7 +49,7 @@ export interface Http1Options {
   readonly memory: MemoryAccount;
   readonly handle: HttpHandler;
   readonly maxBodyBytes: number;
-  /** Closes the connection after this time, unless it is called again; null: never. */
+  /** Schedules the connection to close after `delayMs`, replacing any earlier timeout. Null only cancels the timeout. */
   readonly closeAfter: (delayMs: number | null) => void;
 }
 
@@ -207,7 +210,8 @@ export class Http1Connection {
       head.isHttp10 ? this.#write(chunk) : this.#writeChunk(chunk),
     );
     exchange.isOpenEnded = false;
-    // A missing last chunk shows the failure. HTTP/1.0 has no chunks and needs a reset, which can drop the last bytes.
+    // Tell the client whether the body is complete. In HTTP/1.1, omitting the terminating chunk signals a failure.
+    // HTTP/1.0 has no chunks, so the connection is reset instead, which can drop the last bytes.
     if (!isComplete && head.isHttp10) this.#socket.destroy();
     else if (isComplete && !head.isHttp10) this.#writeChunk(Buffer.alloc(0));
     return keepsAlive && isComplete;

@@ -2,7 +2,7 @@
  * One end of an HTTP/2 connection (RFC 9113), server or client. It follows the rules for frames and streams; the
  * listeners of the streams handle their content.
  *
- *   socket --> Inbox --> FrameReader --> Connection --> HeaderDecoder --> Stream.listener
+ *   socket --> Inbox --> FrameReader --> this class --> HeaderDecoder --> Stream.listener
  *   socket <------------ FrameWriter <-- Outbox <------ HeaderEncoder <-- Stream.send...
  */
 import { socketProblem } from "../socket-problem.ts";
@@ -34,7 +34,7 @@ import { applySettings, defaultPeerSettings, grownWindow, MAX_WINDOW_BYTES, SETT
 import { COMPLETE, Stream, type StreamEnd, type StreamListener, type StreamOwner } from "./stream.ts";
 import { MAX_STREAM_ID, StreamTable } from "./stream-table.ts";
 
-/** What a client sends first (RFC 9113 §3.4). */
+/** The connection preface, which a client sends before its first frame (RFC 9113 §3.4). */
 export const PREFACE = Buffer.from("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "latin1");
 
 /** The estimated memory overhead of an open stream and its call. */
@@ -73,7 +73,7 @@ export class Http2Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
-  /** How many of a client's streams wait for no answer (client/multiplexer.ts). */
+  /** The number of open streams for multiplexed calls that have no call in flight (client/multiplexer.ts). */
   idleStreams = 0;
   readonly #socket: ByteStream;
   readonly #options: Http2ConnectionOptions;
@@ -86,7 +86,7 @@ export class Http2Connection implements StreamOwner {
   readonly #peer = defaultPeerSettings();
   readonly #streams: StreamTable;
   #hasPeerSettings = false;
-  /** The highest stream that was accepted. Higher ones may be sent again elsewhere after a GOAWAY. */
+  /** The highest accepted stream id. GOAWAY reports it, so that the client can safely retry later streams. */
   #lastAcceptedId = 0;
   /** Bytes of the preface that have not arrived. */
   #missingPreface: number;
@@ -489,7 +489,7 @@ export class Http2Connection implements StreamOwner {
     this.#options.onClose?.(reason);
     this.outbox.close();
     if (this.#socket.destroyed) return;
-    // The peer may never read the rest, or never close its side.
+    // Destroy the socket after a delay, in case the peer never reads the remaining bytes or never closes.
     const timer = setTimeout(() => this.#socket.destroy(), LINGER_MS);
     this.#socket.once("close", () => clearTimeout(timer));
   }

@@ -1,19 +1,23 @@
 import { ConnectionError, ERROR } from "./frame.ts";
 
 /**
- * Useless frames that a connection may send at once, and in each second. Handling one takes a few microseconds, so a
- * flood within the limit takes a few percent of a core. A client that gives up thousands of late calls stays below it.
+ * The burst size and the rate of a connection's limit on frames that carry no useful data, such as PING and RST_STREAM.
+ * Handling one takes a few microseconds, so a flood within the limit takes a few percent of a core. A client that
+ * cancels thousands of late calls stays below the limit.
  */
 const BURST = 10_000;
 const PER_SECOND = 10_000;
 
-/** The flood credit, in frames, that each useful send earns. grpc-go answers most data with a PING and a WINDOW_UPDATE. */
+/**
+ * Each time data is sent, the peer may send this many more control frames without counting as a flood. grpc-go answers
+ * most data with a PING and a WINDOW_UPDATE.
+ */
 const CREDIT_PER_PROGRESS = 4;
 
-/** Visiting this many streams takes about as long as handling a useless frame. */
+/** Updating this many streams counts as one frame towards the flood limit, because it takes about as long. */
 const VISITS_PER_FRAME = 16;
 
-/** A DATA frame or a window update for less than this is no progress, unless it completes a message. */
+/** For flood detection, a DATA frame or WINDOW_UPDATE below this size does not count as useful, unless it completes a message. */
 export const MIN_USEFUL_BYTES = 1024;
 
 /**
@@ -41,7 +45,10 @@ export class FloodGuard {
     if (this.#count > BURST) throw new ConnectionError(ERROR.enhanceYourCalm, "too many useless frames");
   }
 
-  /** Counts the work of a frame that changes this many streams. Throws as `count`. */
+  /**
+   * Charges the flood limit for a frame that updates this many streams, as SETTINGS can. Throws ConnectionError above
+   * the limit.
+   */
   countVisits(streams: number): void {
     this.count(streams / VISITS_PER_FRAME);
   }

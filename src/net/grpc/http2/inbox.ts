@@ -19,7 +19,10 @@ export class Inbox implements Task {
   #start = 0;
   #isPaused = false;
 
-  /** Without `turns`, everything is read at once. */
+  /**
+   * `turns` is the scheduler that shares CPU time between connections. If it is null, incoming bytes are parsed without
+   * yielding.
+   */
   constructor(socket: ByteStream, turns: TurnQueue | null, memory: MemoryAccount, readSome: ReadSome) {
     this.#socket = socket;
     this.#turns = turns;

@@ -2,7 +2,10 @@ import { MemorySemaphore, ClientShare } from "./memory-semaphore.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
-/** How long the other clients wait for one that stops in the middle of a message. */
+/**
+ * How long a memory reservation can block other clients when its own client stops sending or reading in the middle of a
+ * message.
+ */
 const RESERVATION_TIMEOUT_MS = 500;
 
 /**
@@ -18,7 +21,10 @@ export class MemoryBudget {
    * would complete at the same moment, and keep a leader so busy that it is deposed.
    */
   readonly arriving: MemorySemaphore;
-  /** Memory for requests being served. It is kept small, because a light client's write queues behind all of them. */
+  /**
+   * Limits the memory of requests whose handlers are running. The limit is low, because a write from a client with
+   * little traffic must wait behind all of those requests.
+   */
   readonly serving = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
   readonly leaving: MemorySemaphore;
   /** Memory for decompressed requests, whose size flow control does not bound. */
@@ -34,7 +40,10 @@ export class MemoryBudget {
   #isCheckDue = false;
   #isWatching = false;
 
-  /** See `maxHeldBytes` and `stallMs` of GrpcServerOptions. */
+  /**
+   * `maxBytes` limits the memory of all connections together. Under memory pressure, a client that reads none of its
+   * responses for `stallMs` is disconnected.
+   */
   constructor(maxBytes: number, stallMs = 10_000) {
     this.maxBytes = maxBytes;
     this.stallMs = stallMs;
@@ -50,7 +59,7 @@ export class MemoryBudget {
     });
   }
 
-  /** What all open connections hold together. */
+  /** The total memory charged to all open connections, in bytes. */
   get heldBytes(): number {
     return this.#heldBytes;
   }
@@ -130,7 +139,7 @@ export class MemoryAccount {
   isUrgent = false;
   /** Whether the peer has read any data since the last stall check began. */
   hasRead = false;
-  /** The part of `heldBytes` that waits for the peer. */
+  /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   #heldBytes = 0;
   #isOpen = true;

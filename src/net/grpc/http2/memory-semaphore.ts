@@ -3,7 +3,10 @@ import { remove } from "../../../base/remove.ts";
 /** A client whose reservations total at most this is "light", and bypasses the queue of waiting clients. */
 const LIGHT_CLIENT_BYTES = 64 * 1024;
 
-/** The factor by which light clients may exceed the semaphore's `totalBytes`. */
+/**
+ * Clients that have reserved very little (LIGHT_CLIENT_BYTES) still get memory until the semaphore's `totalBytes` is
+ * exceeded by this factor.
+ */
 const OVERCOMMIT_FACTOR = 1.5;
 
 export interface SemaphoreLimits {
@@ -134,8 +137,8 @@ export class ClientShare {
 
 export class MemoryReservation {
   /**
-   * Polled while others wait. If it returns true, the reservation is released: the client is not reading this call, and
-   * may be waiting for its other calls.
+   * Returns whether the client has stopped reading this call. It is polled while other reservations wait. A stalled
+   * reservation is released, because its client may be waiting for another call that needs the memory.
    */
   isStalled: (() => boolean) | null = null;
   readonly #share: ClientShare;
@@ -205,7 +208,10 @@ export class MemoryReservation {
     this.#stopWaiting()?.();
   }
 
-  /** Runs once per timeout period: releases a stalled reservation, and makes an old one private. */
+  /**
+   * Runs once per timeout period. Releases the reservation if its client has stopped reading. Otherwise, from the
+   * second period on, counts it only against its own client's limit.
+   */
   age(): void {
     if (this.isStalled?.() === true) this.release();
     else if (this.#isOld) this.makePrivate();

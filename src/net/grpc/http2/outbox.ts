@@ -25,7 +25,7 @@ const UNSCHEDULED_WRITE_BYTES = 16 * 1024;
 /** The memory reserved for a response chunk whose size is not known yet. */
 const ASSUMED_CHUNK_BYTES = 256 * 1024;
 
-/** What one stream may send before it is another stream's turn: small answers do not wait for large ones to end. */
+/** The bytes that one stream may send before the next stream's turn, so that large responses do not hold up small ones. */
 const MAX_TURN_BYTES = 64 * 1024;
 
 /** How long a PING acknowledgement is delayed. This is harmless, because keepalive timeouts are seconds long. */
@@ -42,21 +42,21 @@ const BANDWIDTH_PING_DELAY_MS = 100;
 const PING_PAYLOAD = Buffer.alloc(8);
 
 /**
- * Frames other than data that may wait for a peer that does not read. They are small, and a peer causes few of them
- * unless it means to (CVE-2019-9512).
+ * The limit on buffered control frames for a peer that does not read. Such frames are small, so only a deliberate flood
+ * reaches it (CVE-2019-9512).
  */
 const MAX_UNREAD_BYTES = 256 * 1024;
 
 /** A connection with this many buffered bytes is flushed early when the next response is for another connection. */
 const EARLY_WRITE_BYTES = 1024;
 
-/** The early flush of the connection that sent last in this turn of the event loop. */
+/** Flushes the connection that buffered a response most recently. It is called when another connection buffers one. */
 let writeLastAnswers: (() => void) | null = null;
 
-/** The writes that are due, in their order. */
+/** The flush functions of the connections that have buffered frames, in the order in which they were scheduled. */
 let dueWrites: (() => void)[] = [];
 
-/** Writes what all connections have gathered. Otherwise that happens in the next turn of the event loop. */
+/** Writes the buffered frames of all connections now, instead of in the next turn of the event loop. */
 export function flushConnections(): void {
   if (dueWrites.length === 0) return;
   const writes = dueWrites;
@@ -72,7 +72,7 @@ function queuedFlush(): void {
   flushConnections();
 }
 
-/** Writes what all connections have gathered when the immediates that are queued now have run, with their promises. */
+/** Schedules a flush of all connections, after the `setImmediate` callbacks already queued and their promises have run. */
 export function flushAfterImmediates(): void {
   queuedFlushes += 1;
   setImmediate(queuedFlush);
@@ -170,7 +170,10 @@ export class Outbox implements Task {
     return this.#ready.length === 0 && !this.#isFull && this.#writeBytes < UNSCHEDULED_WRITE_BYTES;
   }
 
-  /** Gathers a DATA frame of two parts, for a stream with an empty queue. Returns false if that is large, or would have to wait. */
+  /**
+   * Buffers `head` and `rest` as one DATA frame. The stream's queue must be empty. Returns false if the frame is too
+   * large or cannot be sent now.
+   */
   dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     const byteLength = head.length + rest.length;
     if (
@@ -215,7 +218,7 @@ export class Outbox implements Task {
     this.#write();
   }
 
-  /** Gathers frames of the ready streams in turn, as much as one write may have. */
+  /** Buffers frames from the ready streams in round-robin order, up to the size limit of one socket write. */
   send(): void {
     // Guard against re-entry: the running loop also sends what listeners enqueue.
     if (this.#isSending) return;
@@ -238,7 +241,7 @@ export class Outbox implements Task {
     if (this.#writeBytes >= MAX_WRITE_BYTES && !this.#memory.isUrgent) this.#turns?.pauseAfterBulkWork();
   }
 
-  /** Writes what was gathered at the end of this turn of the event loop. */
+  /** Schedules a socket write of the buffered frames at the end of this turn of the event loop. */
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
@@ -281,7 +284,7 @@ export class Outbox implements Task {
     this.flushSoon();
   }
 
-  /** Writes what was gathered, and ends the socket. */
+  /** Writes the buffered frames, and closes the sending side of the socket. */
   close(): void {
     this.#isClosed = true;
     if (this.#socket.destroyed) return;
@@ -366,7 +369,8 @@ export class Outbox implements Task {
   /** Sends a DATA frame. Returns its size, or null if it has to wait for a window or for memory. */
   #sendData(stream: Stream, next: OutgoingData): number | null {
     const windowBytes = Math.max(0, Math.min(stream.sendWindowBytes, this.#windowBytes, MAX_TURN_BYTES));
-    // An answer that is not encoded yet takes no memory while it waits. Data without content needs no window.
+    // Wait for the flow-control window before encoding a response, which saves memory. An empty DATA frame needs no
+    // window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
       if (!this.#reserveForChunk(stream, next)) return null;

@@ -23,37 +23,55 @@
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
  */
 
-/** How long a burst should occupy the link. Heartbeats wait about as long. */
+/**
+ * The target transmission time of one burst, a run of DATA frames followed by a PING. Raft heartbeats on the same link
+ * queue behind a burst for about this long.
+ */
 const BURST_MS = 40;
 const MIN_BURST_BYTES = 2 * 1024;
 const FIRST_WINDOW_BYTES = 8 * 1024;
 
-/** After a pause of this length, the link may have changed, and is measured again. */
+/**
+ * After the connection has been idle this long, the send window returns to its initial size, because the bandwidth may
+ * have changed.
+ */
 const IDLE_MS = 1000;
 
-/** How long a measured round-trip time stays valid before the next probe. */
+/** How long a measured round-trip time stays valid before another PING is sent to measure it. */
 const PROBE_MS = 2000;
 
-/** A PING ack is late if it takes this much longer than 1.25 round trips. Reacting to less would cause needless probes. */
+/**
+ * A PING ack counts as late if it takes this much longer than 1.25 round trips. A smaller margin would pause data for
+ * needless round-trip measurements.
+ */
 const LATE_MS = 0.75 * BURST_MS;
 
-/** While the window allows this rate, a late ack triggers no probe. A busy peer is often late, and each probe holds up data. */
+/**
+ * While the send window allows this throughput, a late PING ack does not trigger a new round-trip measurement. A busy
+ * peer is often late, and each measurement pauses the data.
+ */
 const AMPLE_BYTES_PER_MS = 2500;
 
-/** Messages leave without PINGs while those in flight have up to half the window, and up to this size. */
+/**
+ * Small messages bypass pacing, and need no PING, while their unacknowledged bytes stay within both this limit and half
+ * of the send window.
+ */
 const MAX_UNPACED_BYTES = 32 * 1024;
 
 /** The interval of extra PINGs within a large burst, so that progress stays visible if the bandwidth suddenly drops. */
 const STEP_BYTES = 64 * 1024;
 
-/** The lowest rate that counts as progress: four followers share 1 Mbit/s. */
+/**
+ * The lowest supported bandwidth, used to tell a slow peer from a silent one. It corresponds to four followers sharing
+ * 1 Mbit/s.
+ */
 const MIN_BYTES_PER_MS = 32;
 
-/** A link is slow if it stays below 10 Mbit/s for bursts that take SLOW_MS together. */
+/** A link is reported as slow if its throughput averages less than this (10 Mbit/s) over `SLOW_MS` of sending. */
 const SLOW_BYTES_PER_MS = 1250;
 const SLOW_MS = 2000;
 
-/** What a client learns about its link, over all its connections. */
+/** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
 export interface PaceListener {
   /** Called when the peer has read more of a large message. */
   progressed?(): void;
@@ -61,7 +79,7 @@ export interface PaceListener {
   slow(bytesPerSecond: number): void;
 }
 
-/** What a pacer needs of its connection. */
+/** The connection operations that a Pacer uses. */
 export interface PacedLink {
   /** Calls `onAnswer` when the peer has read all earlier frames. */
   ping(onAnswer?: () => void): void;
@@ -82,12 +100,15 @@ interface SuddenDelay {
   ms: number;
   /** The window before the episode, which is restored if the cause turns out to be latency. */
   readonly windowBytes: number;
-  /** The number of probes that were about as slow as `ms`. */
+  /**
+   * The number of PINGs on the empty link that took about as long as `ms`. They show that latency has risen, rather
+   * than that bandwidth has dropped.
+   */
   probes: number;
 }
 
 export class Pacer {
-  /** Counts the bytes of all bursts. */
+  /** The total bytes sent under pacing. Small messages that bypass pacing are not counted. */
   sentBytes = 0;
   readonly #link: PacedLink;
   readonly #listener: PaceListener;
@@ -95,7 +116,7 @@ export class Pacer {
   /** How many of `sentBytes` have a PING after them, and how many the peer has read. */
   #markedBytes = 0;
   #ackedBytes = 0;
-  /** Counts the bytes outside bursts, and those of them that the peer has read. */
+  /** The total bytes of small messages that bypassed pacing, and how many of those bytes the peer has read. */
   #unpacedBytes = 0;
   #unpacedAckedBytes = 0;
   #answeredAtMs = -Infinity;
@@ -105,8 +126,8 @@ export class Pacer {
   /** The window size estimated from the previous PING ack. */
   #lastWindowEstimate = Infinity;
   /**
-   * The estimated round-trip time: the minimum of the last two probes and later acks, since a probe may queue behind
-   * other traffic.
+   * The estimated round-trip time. It is the minimum of the last two measuring PINGs and of all later acks, because any
+   * single PING may queue behind other traffic.
    */
   #roundTripMs = 0;
   #lastProbe = { ms: Infinity, atMs: -Infinity };
@@ -117,9 +138,12 @@ export class Pacer {
   #probe: "none" | "due" | "sent" = "none";
   /** When the last late ack arrived, or -Infinity if the link's queue has been empty since. */
   #lateAtMs = -Infinity;
-  /** The current episode of late acks, kept until probes show whether bandwidth or latency has changed. */
+  /**
+   * The current episode of late PING acks. It is kept until new round-trip measurements show whether bandwidth or
+   * latency has changed.
+   */
   #suddenDelay: SuddenDelay | null = null;
-  /** The burst that is being sent. */
+  /** The burst (a run of DATA frames that ends with a PING) being sent, or null between bursts. */
   #burst: Burst | null = null;
   /** The total size and duration of bursts since the last check for a slow link. */
   #measured = { bytes: 0, ms: 0 };
@@ -162,7 +186,10 @@ export class Pacer {
     return this.#ackedBytes >= Math.min(sentBytes, this.#markedBytes);
   }
 
-  /** Refreshes the round-trip time if it is stale. Called while no request is outstanding, when a probe delays nothing. */
+  /**
+   * Measures the round-trip time with a PING if the last value is stale. Called while no request is outstanding, so
+   * that the measurement delays no data.
+   */
   idle(): void {
     this.#unpacedAckedBytes = this.#unpacedBytes;
     const sentAtMs = this.#nowMs();
@@ -258,7 +285,10 @@ export class Pacer {
     });
   }
 
-  /** Sends a progress PING and a second one, because RaftKV delays an ack unless another PING follows (outbox.ts). */
+  /**
+   * Sends a PING that tracks how much the peer has read, and a second PING to get its ack promptly. RaftKV delays an
+   * ack unless another PING follows (outbox.ts).
+   */
   #sendPromptProgressPing(onAnswer: (nowMs: number) => void): void {
     this.#sendProgressPing(onAnswer);
     this.#link.ping();

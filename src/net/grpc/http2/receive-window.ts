@@ -46,7 +46,7 @@ export class ReceiveWindow {
   readonly #memory: MemoryAccount;
   readonly #defaultWindowBytes: number;
   readonly #isClient: boolean;
-  /** What is left of the connection's window. */
+  /** The bytes that remain in the connection-level receive window. */
   #windowBytes = DEFAULT_WINDOW_BYTES;
 
   constructor(

@@ -1,4 +1,7 @@
-/** A partial record gets at least this much memory, so that single bytes do not each cause a copy. */
+/**
+ * The minimum buffer size for an incomplete frame or message, so that bytes arriving one by one do not each cause a
+ * reallocation.
+ */
 const MIN_CAPACITY_BYTES = 256;
 
 /**
@@ -18,7 +21,7 @@ export abstract class RecordReader {
     this.#headerBytes = headerBytes;
   }
 
-  /** How much has arrived of a record that is incomplete. */
+  /** The bytes received so far of an incomplete frame or message. */
   get partialBytes(): number {
     return this.#partialBytes;
   }
@@ -76,7 +79,7 @@ export abstract class RecordReader {
     return at;
   }
 
-  /** Adds to the partial record what belongs to it of `bytes[at..end)`. Returns how many bytes that were. */
+  /** Copies bytes from `bytes[at..end)` to the incomplete frame or message, up to its end. Returns the number of bytes copied. */
   #append(bytes: Buffer, at: number, end: number): number {
     const byteLength = Math.min(end - at, this.#neededBytes - this.#partialBytes);
     const partialBytes = this.#partialBytes + byteLength;

@@ -20,7 +20,10 @@ const CHECK_MS = 10;
 /** A peer that does not answer the PING counts as stalled after this many checks. */
 const MAX_PING_CHECKS = 100;
 
-/** The part of the memory budget that one connection may claim: enough for HAProxy's 100 streams with 1.5 MiB each. */
+/**
+ * The fraction of the server's memory budget that one stalled connection may reserve. It is enough for HAProxy's 100
+ * streams with 1.5 MiB each.
+ */
 const MAX_OWN_FRACTION = 3 / 8;
 
 /**
@@ -49,7 +52,10 @@ export class StallWatch {
   readonly #share: ClientShare;
   readonly #streams: Iterable<Stream>;
   readonly #outbox: Pick<Outbox, "ping">;
-  /** The memory that this connection may reserve without queueing. Stalls raise it. */
+  /**
+   * The memory that this connection may reserve without queueing. It is doubled whenever the connection's uploads
+   * deadlock while waiting for memory.
+   */
   #allowedBytes = 0;
   #isWatching = false;
   #hasProgress = false;
@@ -62,7 +68,7 @@ export class StallWatch {
     this.#outbox = outbox;
   }
 
-  /** Resets the allowance of an idle connection. Called before a request reserves memory. */
+  /** Resets the raised memory allowance if the connection has no reservations left. Called before a request reserves memory. */
   beforeClaim(): void {
     if (this.#share.claimedBytes === 0) this.#allowedBytes = 0;
   }
@@ -134,7 +140,8 @@ export class StallWatch {
     this.#allowedBytes = Math.min(2 * claimedBytes, MAX_OWN_FRACTION * maxBytes);
     this.#overdraw(true);
     if (this.#hasProgress) return;
-    // Waiting helps only while other connections give memory back.
+    // Restart the timeout while the memory held beyond the shared limit is changing, because other connections may
+    // still free enough.
     if (claimedBytes < this.#allowedBytes && semaphore.privateBytes !== silence.privateBytes) {
       silence.privateBytes = semaphore.privateBytes;
       silence.sinceMs = performance.now();

@@ -21,7 +21,7 @@ export const COMPLETE: StreamEnd = { kind: "complete" };
 export interface StreamListener {
   /** Called with the headers, and a second time with the trailers. */
   headers(fields: readonly HeaderField[], isLast: boolean): void;
-  /** Called with `bytes[start..end)`, a range of the socket's read buffer. `Stream.allow` lets the peer send more. */
+  /** Called with `bytes[start..end)`, a range of the socket's read buffer. `Stream.replenishWindow` lets the peer send more. */
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void;
   /** Called when the send queue has become empty. */
   drained(): void;
@@ -68,7 +68,7 @@ export interface MessageCounts {
   received: number;
 }
 
-/** What a stream needs of its connection. */
+/** The parts of the HTTP/2 connection that a Stream uses. */
 export interface StreamOwner {
   readonly receiveWindow: {
     readonly streamWindowBytes: number;
@@ -100,7 +100,7 @@ export class Stream {
   receiveWindowBytes: number;
   /** Data and trailers that wait for windows or for the socket, in order. */
   readonly queue: (OutgoingData | OutgoingTrailers)[] = [];
-  /** The stream waits in the outbox for its turn, or for memory. */
+  /** Whether the stream is in the outbox's queue of streams that have data to send. */
   isReady = false;
   /** Whether this side has sent END_STREAM. */
   isLocalEnded = false;
@@ -111,7 +111,7 @@ export class Stream {
   isBusy = false;
   /** The bytes that this stream has charged to its connection's memory account. */
   heldBytes = 0;
-  /** The part of `heldBytes` that waits for the peer. */
+  /** The part of `heldBytes` that is outgoing data, buffered until the peer reads it. */
   unsentBytes = 0;
   /** Counts the DATA frames that were sent. */
   sentFrames = 0;
@@ -142,7 +142,10 @@ export class Stream {
     return this.#owner.memory;
   }
 
-  /** Sends the first headers. `fixed` must be an array that is used again and again (header-encoder.ts). */
+  /**
+   * Sends the stream's initial headers. Callers must reuse the same `fixed` array, because its encoding is cached by
+   * identity (header-encoder.ts).
+   */
   sendHeaders(fixed: FixedFields, others: readonly HeaderField[] = [], isLast = false): void {
     if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
   }
@@ -192,7 +195,7 @@ export class Stream {
 
   /** Replenishes the receive window. The peer stops sending until this is called, which bounds the memory of a busy listener. */
   replenishWindow(): void {
-    // An update for every small message would cost more than it helps.
+    // Send a WINDOW_UPDATE only once half the window is used, because one per small message would be too costly.
     const { streamWindowBytes } = this.#owner.receiveWindow;
     if (2 * this.receiveWindowBytes < streamWindowBytes) this.openWindow(streamWindowBytes);
   }

@@ -3,7 +3,10 @@ import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { GzipRequests } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 
-/** The estimated memory overhead of a call being served. It limits such calls to 1,024 per connection and 3,072 in total. */
+/**
+ * The estimated memory overhead of a running call. Each call reserves this much from `MemoryBudget.serving`, which
+ * allows 4 MiB per connection and at most 12 MiB in total. That limits running calls to 1,024 and 3,072.
+ */
 export const CALL_OVERHEAD_BYTES = 4096;
 
 export class CallMemory {
@@ -18,14 +21,14 @@ export class CallMemory {
     this.#stream = stream;
   }
 
-  /** Keeps the memory reserved for receiving the request until `claim` is granted. */
+  /** Keeps the memory reservation for receiving the request until the call has also reserved memory to run its handler. */
   keepRequestMemory(): void {
     this.#stream.keepsInbound = true;
   }
 
   /**
-   * Reserves memory for serving the call, until it has been answered. Returns true if granted at once. Otherwise
-   * `granted` is called later, unless the call fails first.
+   * Reserves memory for running the call's handler, until the call is answered. Returns true if the memory is granted
+   * at once. Otherwise `waiter.granted` is called later, unless the call fails first.
    */
   claim(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
@@ -37,12 +40,18 @@ export class CallMemory {
     return this.#claim.isGranted;
   }
 
-  /** Releases the memory for serving. Small calls do this before a long wait, so that thousands of them block no other call. */
+  /**
+   * Releases the memory reserved for running the handler. A call with a small request does this before a long wait, so
+   * that thousands of waiting calls do not exhaust the server's memory budget.
+   */
   releaseClaim(): void {
     this.#claim?.release();
   }
 
-  /** Releases the memory reserved for receiving the request, before a long wait for anything other than `claim`. */
+  /**
+   * Releases the memory reserved for receiving and decompressing the request. Called before a long wait, so that other
+   * requests can arrive meanwhile.
+   */
   releaseRequestMemory(): void {
     this.#stream.releaseInbound();
     this.gzip?.releaseMemory();
@@ -83,7 +92,7 @@ export class CallMemory {
     return this.#stream.reserveOutbound(bytes, onGranted);
   }
 
-  /** Ends the waits of a call that was answered or cancelled. */
+  /** Wakes a pending `waitForResponseMemory` when the call has been answered or cancelled. */
   callEnded(): void {
     this.#isOver = true;
     this.#onGranted?.();

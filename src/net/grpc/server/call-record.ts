@@ -1,6 +1,6 @@
 /** Per-call data shared by the pipeline stages and by metrics. A timestamp is 0 until its event happens. */
 export class CallRecord {
-  /** The one request of a call that has no others, from its arrival until `ServerCall.onEnded` has returned. */
+  /** The request of a single-request call. It is kept from its arrival until `ServerCall.onEnded` has returned. */
   request: Buffer | null = null;
   /** The request, once a stage has decoded it. It is kept as long as `request`. */
   decoded: unknown = null;

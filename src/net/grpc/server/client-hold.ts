@@ -19,7 +19,7 @@ const STREAM_WINDOW_BYTES = 65_535;
 export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void): () => void {
   let end: HoldEnd | null = null;
   let isCancelled = false;
-  // Register these listeners before the Connection's, so that `end` is set when it calls `onClose`.
+  // Register these listeners before the Http2Connection's, so that `end` is set when it calls `onClose`.
   socket.on("error", (error: Error) => (end ??= isRefusal(error) ? "refused" : "failed"));
   for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
   const connection = new Http2Connection(socket, {

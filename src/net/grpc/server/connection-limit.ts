@@ -7,7 +7,10 @@
 import { descriptorShares } from "../../../base/process/descriptors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-/** Classifies a call on a spare connection. "member" and "probe" calls are served, and a member's connection is never evicted. */
+/**
+ * Classifies a call on a connection accepted beyond the connection limit. Only calls of members and health checks
+ * ("probe") are served there, and a member's connection is never evicted.
+ */
 export type CallerClass = "member" | "probe" | "client";
 
 export class ConnectionLimit {
@@ -17,16 +20,22 @@ export class ConnectionLimit {
   readonly #maxSpare: number;
   readonly #ports = new Set<PortConnections>();
   readonly #sockets = new Set<ByteStream>();
-  /** Connections that `#closeRefused` has not examined yet, oldest first. */
+  /**
+   * Connections that have not yet been checked for a TLS rejection, oldest first. Rejected ones are closed when the
+   * limit is reached.
+   */
   readonly #unchecked = new Set<ByteStream>();
 
-  /** The open ports get equal parts of `maxSpare`. */
+  /**
+   * `maxSpare` is the number of connections allowed beyond `max` for members and health checks. It is divided equally
+   * among the open ports.
+   */
   constructor(max: number, maxSpare: number) {
     this.max = max;
     this.#maxSpare = maxSpare;
   }
 
-  /** The open connections, without the spare ones. */
+  /** The number of open connections, excluding the spare ones accepted beyond the limit. */
   get count(): number {
     return this.#sockets.size;
   }
@@ -103,7 +112,10 @@ export class PortConnections {
     return this.#spare.size > 0 && this.#spare.has(socket);
   }
 
-  /** Returns whether a spare connection may serve a call. It becomes an ordinary connection if one has closed meanwhile. */
+  /**
+   * Returns whether a call may be served on a connection that was accepted beyond the limit. The connection becomes an
+   * ordinary one if a slot has been freed meanwhile.
+   */
   admitCall(socket: ByteStream, caller: CallerClass): boolean {
     if (this.limit.add(socket)) return this.#spare.delete(socket);
     if (caller === "member") this.#spare.set(socket, true);

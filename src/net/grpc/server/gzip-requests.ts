@@ -9,10 +9,13 @@ import type { Stream } from "../http2/stream.ts";
 import type { MessageReceiver } from "../message.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
-/** What a waiting message takes in memory beside its bytes. */
+/** The estimated memory overhead of a message queued for decompression, in addition to its content. */
 const MESSAGE_BYTES = 128;
 
-/** The minimum reservation, which limits a connection to 256 messages queued for decompression. */
+/**
+ * The minimum memory reserved per compressed message. With 4 MiB of decompression memory per connection, at most 256
+ * messages are queued for decompression.
+ */
 const MIN_CLAIM_BYTES = 16 * 1024;
 
 interface Handler extends MessageReceiver {

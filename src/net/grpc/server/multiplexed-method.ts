@@ -20,7 +20,10 @@ const REQUEST_START = ID_BYTES + PREFIX_BYTES;
 /** A scratch buffer for the length prefix, call id and status, shared by all responses. */
 const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
 
-/** Returns `method`, extended by multiplexed calls. These wait in no queue, so they are only for urgent methods. */
+/**
+ * Wraps `method` so that it also accepts many calls multiplexed on one stream. Such calls bypass the fair scheduler, so
+ * use this only for high-priority methods between members.
+ */
 export function multiplexed(method: Method, serve: ServeMultiplexed): Method {
   return (call) => (call.header(MULTIPLEXED) === null ? method(call) : new MultiplexedCalls(call, serve));
 }

@@ -189,7 +189,10 @@ export class ServerCall implements StreamListener {
     traffic.receivedBytes += this.record.receivedBytes;
   }
 
-  /** Announces work for this call: `end` or `fail` must follow. */
+  /**
+   * Marks the call's handler as running, so that the call counts against its connection's limits even after a reset.
+   * `end` or `fail` must follow.
+   */
   beginWork(): void {
     this.#isWorking = true;
     this.#stream.beginWork();
@@ -221,7 +224,7 @@ export class ServerCall implements StreamListener {
     this.sendPart(message);
   }
 
-  /** Sends the beginning of a framed message, whose rest `send` gets. */
+  /** Sends the first part of a length-prefixed message. The caller passes the last part to `send`. */
   sendPart(part: Content): void {
     if (this.#isOver) return;
     this.sendHeaders();
@@ -294,7 +297,10 @@ export class ServerCall implements StreamListener {
     this.end();
   }
 
-  /** Sends a framed message in two parts, after the headers. See `Stream.sendAtOnce`. */
+  /**
+   * Sends a framed message, given as `head` and `rest`, without queueing it. Returns false if it cannot be sent now.
+   * The headers must have been sent.
+   */
   sendAtOnce(head: Uint8Array, rest: Uint8Array): boolean {
     const stream = this.#stream;
     if (this.#isOver || !stream.sendAtOnce(head, rest)) return false;

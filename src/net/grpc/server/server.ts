@@ -50,7 +50,10 @@ export interface GrpcServerOptions {
   readonly onRefused?: (clientAddress: string, reason: string) => void;
   /** The limit on open connections. By default, all ports of the process share one. */
   readonly connectionLimit?: ConnectionLimit;
-  /** Tells which calls are still served beyond the limit of connections. Default: none. */
+  /**
+   * Classifies a method's caller as a member, a health check or a client. Beyond the connection limit, only the first
+   * two are served. By default every caller is a client.
+   */
   readonly callerOf?: (path: string) => CallerClass;
   /**
    * The memory budget of all connections together. Clients are slowed down long before it is reached
@@ -59,8 +62,8 @@ export interface GrpcServerOptions {
    */
   readonly maxHeldBytes?: number;
   /**
-   * How long a client may stop reading while memory is short. Deadlocked requests are refused after a fifth of it
-   * (http2/stall-watch.ts). Default: 10 s.
+   * How long a client may stop reading while memory is short. Uploads that deadlock waiting for memory are refused
+   * after a fifth of this time (http2/stall-watch.ts). The default is 10 s.
    */
   readonly stallMs?: number;
   /** Called when a connection is closed because its client misbehaved or holds too much memory. */
@@ -69,7 +72,10 @@ export interface GrpcServerOptions {
   readonly turns?: TurnQueue;
   /** Selects priority methods. After an authorized call of one, its connection bypasses the scheduler and waits for no memory. */
   readonly isUrgent?: (path: string) => boolean;
-  /** After this long without any bytes, the client gets a PING, and as long to answer it. Default: one minute. */
+  /**
+   * The keepalive interval. A client that sends nothing for this long gets a PING, and has the same time again to
+   * answer. The default is one minute.
+   */
   readonly silenceMs?: number;
 }
 
@@ -79,7 +85,7 @@ const STREAM_WINDOW_BYTES = 65_535;
 /** How long a new connection may take to show its protocol. */
 const HANDSHAKE_MS = 10_000;
 
-/** No HTTP/1 method begins like the preface of HTTP/2. */
+/** The first three bytes of the HTTP/2 preface. They identify the protocol, because no HTTP/1 method begins with them. */
 const HTTP2_START = PREFACE.subarray(0, 3);
 
 const DRAIN_CHECK_MS = 5;
@@ -94,7 +100,7 @@ export class GrpcServer {
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
   #defersHandshake: boolean;
-  /** Callbacks that resume the connections held back by `speaksLastUntil`. */
+  /** Callbacks that resume the connections whose HTTP/2 handshake is postponed until the server is ready (`speaksLastUntil`). */
   readonly #deferredHandshakes = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
@@ -121,7 +127,10 @@ export class GrpcServer {
     return this.#listener.listen(hosts, port);
   }
 
-  /** Serves a connection that was accepted elsewhere, plain or TLS. `speaksLastUntil` does not apply, because the JSON gateway would wait. */
+  /**
+   * Serves a connection that was accepted elsewhere. Its HTTP/2 handshake is never postponed until the server is ready,
+   * because that would block the JSON gateway's in-process connections.
+   */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);
   }
@@ -172,7 +181,8 @@ export class GrpcServer {
         this.#serveHttp2(socket, refusal).receive(received);
       } else if (received[0] === TLS_START) {
         this.#refused(socket, "the client uses TLS, but this port does not");
-        // An answer without TLS tells the client what is wrong.
+        // Reply in plaintext, so that the client's TLS library reports a protocol mismatch rather than a closed
+        // connection.
         socket.write(Buffer.from("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n"));
         socket.end();
       } else {
@@ -196,8 +206,9 @@ export class GrpcServer {
   }
 
   /**
-   * Closes the ports and sends clients elsewhere, but goes on serving the calls that they have sent, and urgent connections. Resolves
-   * when the clients have left. It waits `unaryMs` at most for unary calls, and `streamsMs` for others, which may never end.
+   * Stops listening and sends GOAWAY to clients, but keeps serving calls in flight and the priority connections of
+   * other members. Resolves when the clients have disconnected. Waits at most `unaryMs` for unary calls, and
+   * `streamsMs` for streams, which may never end.
    */
   async drain(streamsMs: number, unaryMs: number): Promise<void> {
     if (this.#state !== "serving") return;
@@ -205,7 +216,8 @@ export class GrpcServer {
     this.#listener.close();
     for (const [connection, socket] of this.#connections) {
       if (!(connection instanceof Http2Connection)) connection.drain();
-      // An internal connection belongs to a request that is being served.
+      // Do not drain the priority connections of members, nor in-process connections, which carry requests that are
+      // still being served.
       else if (!connection.memory.isUrgent && socket.isInternal !== true) connection.announceDrain();
     }
     const startMs = performance.now();
@@ -251,7 +263,10 @@ export class GrpcServer {
     };
   }
 
-  /** With a `refusal`, the first call gets it as its error, and the connection closes. */
+  /**
+   * Serves a connection as HTTP/2. If TLS has rejected the client, `refusal` is the reason: the first call fails with
+   * it, and the connection closes.
+   */
   #serveHttp2(socket: ByteStream, refusal: string | null): Http2Connection {
     const connection: Http2Connection = new Http2Connection(socket, {
       role: "server",

@@ -14,7 +14,10 @@ const DEFAULT_TURN_QUEUE = new TurnQueue();
  */
 export type ServeStream = (stream: ServerStream) => Promise<void>;
 
-/** Returns a streaming method. It yields to `turns` between messages, so that a flood of empty ones cannot stall the server. */
+/**
+ * Returns a streaming method. It yields to the scheduler `turns` between messages, so that a flood of empty messages
+ * cannot stall the server.
+ */
 export function streaming(serve: ServeStream, turns: TurnQueue = DEFAULT_TURN_QUEUE): Method {
   return (call) => {
     const stream = new ServerStream(call, turns);

@@ -7,7 +7,10 @@ const TURN_MS = 5;
 const REST_TURNS = 3;
 const REST_MS = 1;
 
-/** Tasks pause only after running this many times as long as the event loop's other work, so that they are not starved. */
+/**
+ * `pauseAfterBulkWork` takes effect only once queued tasks have run this many times as long as the event loop's other
+ * work. This keeps the tasks from being starved.
+ */
 const TASK_SHARE = 2;
 /** The event loop's other work is estimated as the shortest of this many recent gaps between runs of tasks. */
 const COMPARED_PAUSES = 12;
@@ -33,7 +36,7 @@ const EVENT_LOOP: TurnClock = {
   defer: (action) => void setImmediate(action),
 };
 
-/** The tasks of one owner. */
+/** The queued tasks of one owner, such as a connection. */
 interface Lane {
   readonly tasks: Task[];
   /** The owner's virtual runtime. After being idle it is raised to that of the active owners, so idling earns no credit. */
@@ -52,12 +55,12 @@ interface Lane {
 export class TurnQueue {
   readonly clock: TurnClock;
   readonly #lanes = new WeakMap<object, Lane>();
-  /** The lanes with tasks, in the order of `usedMs`. */
+  /** The per-owner queues that have tasks, sorted so that the owner that has used the least time comes first. */
   readonly #runnable: Lane[] = [];
   /** The scheduler's virtual time: the `usedMs` that the most recently run lane had when it was picked. */
   #usedMs = 0;
   #running: Lane | null = null;
-  /** When the time for tasks in this turn is over; null: no task has run in it. */
+  /** When the time slice for tasks ends in this turn of the event loop, or null if no slice has begun. */
   #endsAtMs: number | null = null;
   #restingTurns = 0;
   /** When tasks ran last. */
@@ -122,7 +125,10 @@ export class TurnQueue {
     due.splice(place, 0, lane);
   }
 
-  /** Starts a turn if there is none, so that tasks which do not run in this one run in the next. */
+  /**
+   * Returns when the current time slice ends. If none has begun, starts one and schedules the next, which runs any
+   * remaining tasks.
+   */
   #turnEndsAtMs(): number {
     if (this.#endsAtMs === null) {
       this.#endsAtMs = this.clock.nowMs() + TURN_MS;

@@ -8,14 +8,14 @@ import { fieldsOf, revokedSerials, serialKey, type RevokedSerials } from "./tls-
 
 const MAX_LISTED_NAMES = 16;
 
-/** A certificate must have one of these names, unless there are none. */
+/** An allowlist of certificate names. A certificate must match one entry, unless both lists are empty. */
 export interface AllowedNames {
   readonly commonNames: readonly string[];
   /** Host names and IP addresses. Only the subject alternative names count. */
   readonly hosts: readonly string[];
 }
 
-/** Returns why a certificate is refused; null: it is not. */
+/** Checks a certificate against the allowed names. Returns the reason to reject it, or null if it is accepted. */
 export function nameRefusal(certificate: X509Certificate, names: AllowedNames | undefined): string | null {
   if (names === undefined || names.commonNames.length + names.hosts.length === 0) return null;
   const commonName = commonNameOf(certificate);
@@ -28,7 +28,7 @@ export function nameRefusal(certificate: X509Certificate, names: AllowedNames | 
 export function isForHost(certificate: X509Certificate, host: string): boolean {
   const address = host.replace(/^\[(.*)\]$/, "$1");
   if (isIP(address) !== 0) return certificate.checkIP(address) !== undefined;
-  // To the TLS library, a leading dot means any subdomain.
+  // Reject a host with a leading dot, which the TLS library would match against any subdomain.
   if (host.startsWith(".")) return false;
   const options = { subject: "never", partialWildcards: false } as const;
   return certificate.checkHost(host.replace(/\.$/, ""), options) !== undefined;
@@ -56,7 +56,10 @@ export class RevocationList {
     }
   }
 
-  /** Returns why a certificate is refused, for itself or for one of its issuers; null: it is not. */
+  /**
+   * Returns an error message if any certificate of the chain is revoked or the revocation list is unreadable, and null
+   * otherwise.
+   */
   refusal(chain: Chain): string | null {
     try {
       this.#read();
@@ -98,7 +101,10 @@ export function commonNameOf(certificate: X509Certificate): string {
   return [certificate.toLegacyObject().subject?.CN ?? ""].flat().at(-1) ?? "";
 }
 
-/** Returns a clause for errors, with the hosts that a certificate is for. The other side chooses them, so it is short and printable. */
+/**
+ * Lists the hosts of a certificate for an error message. The names are untrusted input, so their number and their
+ * characters are restricted.
+ */
 export function validNames({ subjectAltName = "" }: X509Certificate): string {
   const names = subjectAltName
     .split(", ")

@@ -45,8 +45,8 @@ const MAX_EXPONENT_BITS = 31;
 const UNCOMPRESSED_POINT = 4;
 
 /**
- * Returns which key or signature of a chain is refused; null: none. The last certificate is trusted as it is, so the signature on it
- * does not count. Throws if a certificate is malformed.
+ * Describes the first disallowed key or signature algorithm in a chain, or returns null. The last certificate is the
+ * trust anchor, so its signature is not checked. Throws if a certificate is malformed.
  */
 export function algorithmProblem(chain: readonly X509Certificate[]): string | null {
   for (const [at, certificate] of chain.entries()) {

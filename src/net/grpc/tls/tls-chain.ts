@@ -52,7 +52,7 @@ const WRONG_HOST = "ERR_TLS_CERT_ALTNAME_INVALID";
 
 const HOW_TO_ALLOW = "until it is replaced, give the refusing process --allow-weak-certificates";
 
-/** Anybody can send certificates, so these limit the work for one handshake. */
+/** Limits on the certificates and signature checks in one handshake, because an unauthenticated peer can send any chain. */
 const MAX_PRESENTED = 8;
 const MAX_SIGNATURES = 32;
 
@@ -74,8 +74,8 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
 }
 
 /**
- * Returns the chain by which the first of `presented` is trusted, or why there is none. `libraryError` is the code with which the TLS
- * library has refused it; null: the library has accepted it.
+ * Returns the verified chain from the peer's certificate, `presented[0]`, to a trusted CA, or the reason why there is
+ * none. `libraryError` is the TLS library's verification error, or null if the library accepted the certificate.
  */
 export function verifiedChain(
   presented: Chain,
@@ -93,7 +93,8 @@ export function verifiedChain(
     const considered = isAccepted ? presented : unionOf(presented.slice(0, MAX_PRESENTED), intermediates);
     const { chains, deadEnd } = signedChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
-    // The library does not tell which chain it has verified. If one is weak, another one must pass all checks here.
+    // The TLS library does not reveal which chain it verified. Its result is therefore trusted only if no candidate
+    // chain uses a weak algorithm. Otherwise a strong chain must pass the checks below.
     if (isAccepted && chains.length > 0 && weakness === undefined) {
       if (strong.size === MAX_STRONG_CHAINS) strong.clear();
       strong.add(fingerprints);

@@ -19,7 +19,7 @@ const VIOLATED = "a certificate has a name that the name constraints of its CA d
 const UNSUPPORTED =
   "the name constraints of a CA cannot be checked: constrain only host names and IP addresses";
 
-/** Returns why `ca` may not issue one of the certificates below it; null: it may. */
+/** Checks the certificates `below` a CA against its name constraints. Returns the violation, or null if there is none. */
 export function constraintProblem(ca: CertificateFields, below: readonly CertificateFields[]): string | null {
   const names = below.flatMap(({ extensions }) =>
     childrenOf(extensions.get(EXTENSION.alternativeNames)?.value),
@@ -28,7 +28,8 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
     const subtrees = childrenOf(list).map(childrenOf);
     const bases = subtrees.flat();
     const isKnown = list.tag === PERMITTED || list.tag === EXCLUDED;
-    // A directory name constrains the subject, which every certificate has.
+    // Directory name constraints are not implemented. They apply to the subject of every certificate, so a chain that
+    // has one is always refused.
     if (!isKnown || subtrees.some(({ length }) => length !== 1) || bases.some(({ tag }) => tag === DIRECTORY))
       return UNSUPPORTED;
     for (const name of names) {
@@ -59,7 +60,7 @@ function isComparable({ tag, content }: Element): boolean {
  * covers does.
  */
 function covers({ content: base }: Element, { tag, content: name }: Element, mayBePart: boolean): boolean {
-  // The base is an address followed by its mask.
+  // An IP address constraint consists of a network address followed by its mask.
   if (tag === ADDRESS)
     return (
       base.length === 2 * name.length &&

@@ -9,7 +9,10 @@ import { forbidsSignatures } from "./tls-der.ts";
 
 /** The paths of PEM files. */
 export interface TlsFiles {
-  /** The certificate of this process, followed by intermediate ones; null: it has none, and connects without. */
+  /**
+   * The file with this process's certificate, followed by any intermediate CAs. If null, the process connects without a
+   * client certificate.
+   */
   readonly cert: string | null;
   /** The private key of `cert`. */
   readonly key: string | null;
@@ -53,7 +56,7 @@ export class TlsCredentials implements ChainPolicy {
   #intermediates: Chain | null = null;
   #expiries: readonly CertificateExpiry[] | null = null;
   #nextReadAtMs: number;
-  /** How often in a row the files could not be used. */
+  /** The number of consecutive failed attempts to reload the certificate files. */
   #failures = 0;
 
   /**
@@ -144,7 +147,10 @@ function readTexts({ ca, cert, key }: TlsFiles): readonly string[] {
   return [ca, cert, key].map((path) => (path === null ? "" : withFileError(path, () => readPem(path))));
 }
 
-/** Checks the texts one by one: the errors of `createSecureContext` name no file. */
+/**
+ * Builds a TLS context from the PEM texts. Each text is validated first, because the errors of `createSecureContext` do
+ * not name the bad file.
+ */
 function contextOf(
   files: TlsFiles,
   [ca = "", cert = "", key = ""]: readonly string[],

@@ -19,7 +19,10 @@ export interface ServerTls {
   readonly allowedNames?: AllowedNames | undefined;
   /** The revocation list for client certificates, if one is required. By default there is none. */
   readonly revoked?: RevocationList | undefined;
-  /** With `needsClientCertificate`: returns why a certificate is refused from an IP address; null: it is not. Must not reject. */
+  /**
+   * Checks a required client certificate against the connection's source IP address. Resolves to the reason to refuse
+   * the client, or to null to accept it. Must not reject.
+   */
   readonly sourceRefusal?:
     ((certificate: X509Certificate, address: string) => Promise<string | null>) | undefined;
 }
@@ -117,7 +120,7 @@ function queueHandshake(connection: TcpSocket, bytes: Buffer, start: (hello: Buf
 }
 
 /**
- * Each connection is upgraded by itself, so it uses the newest certificates. With 64 callers, a call takes about 1 µs more
+ * Upgrades a connection to TLS. Each one is upgraded separately, so it uses the newest certificates. With 64 callers, a call takes about 1 µs more
  * of CPU time than without TLS, and 2 to 4 µs more with `node:tls`.
  */
 function startTls(
@@ -131,7 +134,8 @@ function startTls(
     secureContext: credentials.context.context,
     ALPNProtocols: PROTOCOLS,
     requestCert: needsClientCertificate,
-    // We refuse these clients ourselves, with a message. Bun would just close the connection.
+    // Complete the handshake even if the client's certificate is invalid, so that the response can give the reason. Bun
+    // would just close the connection.
     rejectUnauthorized: false,
   };
   // `secureContext`, `isServer` and `initialData` are missing from Bun's types, but its `node:tls` passes them the same
@@ -162,7 +166,10 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
   };
 }
 
-/** Decides whether a connection is served. Its bytes wait until that is known. */
+/**
+ * Verifies the client's certificate after the handshake, and sets `connection.refusal` accordingly. Received bytes are
+ * buffered until the check has finished.
+ */
 function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
   const { data: connection } = socket;
   if (!tls.needsClientCertificate) return void (connection.refusal = null);

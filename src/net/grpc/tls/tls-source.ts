@@ -34,7 +34,8 @@ export async function matchesSourceAddress(
     ...Array.from(candidates, async (name) => (await service.addressesOf(name)).includes(address)),
     service.namesOf(address).then((all) => all.some((name) => covers(name.toLowerCase().replace(/\.$/, "")))),
   ];
-  // The first match decides: a name that does not exist can take seconds.
+  // Resolve at the first match without waiting for the other DNS lookups, because looking up a nonexistent name can
+  // take seconds.
   return new Promise((resolve) => {
     const ended = checks.map((check) => check.then((matches) => matches && resolve(true)));
     void Promise.allSettled(ended).then(() => resolve(false));

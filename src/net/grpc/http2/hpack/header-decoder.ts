@@ -31,7 +31,7 @@ export class HeaderDecoder {
   #at = 0;
   #end = 0;
 
-  /** `maxListBytes` limits what the fields of one block count together. */
+  /** `maxListBytes` limits the total decoded size of the fields in one header block. */
   constructor(maxListBytes: number) {
     this.#maxListBytes = maxListBytes;
   }

@@ -1,7 +1,10 @@
 /** Encodes header blocks; header-decoder.ts describes the format. Strings are never Huffman-coded. */
 import { DEFAULT_TABLE_BYTES, HeaderTable, type HeaderField } from "./header-table.ts";
 
-/** Fields that are sent again and again as the same array. */
+/**
+ * Header fields that are the same in many calls. Callers reuse one array, because its identity is the key for caching
+ * the encoded block.
+ */
 export type FixedFields = readonly HeaderField[];
 
 export class HeaderEncoder {
