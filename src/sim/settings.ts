@@ -29,8 +29,8 @@ import {
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
 export interface SimulationSettings {
   /**
-   * The faults of a run with whole server processes, which uses only the sizes and latencies below; null to run the
-   * engine alone.
+   * The faults to inject when simulating whole server processes. Such a run uses only the size and latency settings. If
+   * null, only the engine is simulated.
    */
   readonly lifecycle: readonly LifecycleFault[] | null;
   /** The number of members with which the cluster is bootstrapped. */
@@ -74,7 +74,7 @@ export interface SimulationSettings {
   readonly leafKeys: number;
   /** Whether size thresholds are lowered, so that small data exercises the code paths for large data. */
   readonly hasSmallThresholds: boolean;
-  /** How long a step of a long write takes, at most. */
+  /** The longest virtual time that a server spends on one step of applying a large write. */
   readonly stepUs: number;
   /** How much of the past the servers keep readable. */
   readonly history: HistoryOptions;
@@ -137,7 +137,7 @@ interface SnapshotSettings {
   readonly maxChunkBytes: number;
 }
 
-/** More calls than a run makes, so that servers forget none. */
+/** A retry window larger than the number of calls in any run, so that servers never evict a call's result. */
 export const UNLIMITED_RETRY_WINDOW = 65_536;
 
 /** A time that no run reaches. */
@@ -262,7 +262,10 @@ export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly 
   return upgradeAtUs === 0 ? { firstVersion: SUPPORTED_VERSION } : {};
 }
 
-/** Returns everything that can happen with these settings, and so must happen in some of many seeds. */
+/**
+ * Returns the faults and rare events that these settings make possible. A campaign fails if many seeds enable one and
+ * it never happens.
+ */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
   if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_OUTCOMES];
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;

@@ -50,7 +50,7 @@ const MAX_LEASES = 1_000_000;
 
 export interface SimulationOptions {
   readonly seed: number;
-  /** By default, the settings that the seed draws. */
+  /** Overrides the settings, which are otherwise derived from the seed. */
   readonly settings?: SimulationSettings;
   /** Called with every event as it happens. */
   readonly onTrace?: (event: TraceEvent) => void;
@@ -58,7 +58,10 @@ export interface SimulationOptions {
   readonly onStep?: (cluster: SimCluster) => void;
 }
 
-/** The client kinds that are safe with a small retry window. A kind is listed several times to make it more likely. */
+/**
+ * The client kinds that stay correct when servers remember only a few calls for deduplication. A kind is listed several
+ * times to make it more likely.
+ */
 const SMALL_WINDOW_CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
   "sameRequestId",
   "throughFrontend",

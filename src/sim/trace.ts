@@ -10,7 +10,7 @@ export interface TraceEvent {
   readonly detail?: unknown;
   /** The message that arrived or was lost. */
   readonly message?: PeerRequest | PeerReply;
-  /** How long the message has travelled. 0 if it was lost at once, or had been held back. */
+  /** How long the message was in transit. 0 if it was dropped at once, or was delivered late after a partition. */
   readonly latencyUs?: number;
 }
 

@@ -164,8 +164,9 @@ export class RestoreAuditor {
   }
 
   /**
-   * Resolves to whether a restore has the writes of `present` from before `untilMs`. Where it refuses to choose between histories, the
-   * operator names the right one, or one of `ids` if they are given.
+   * Resolves to whether the restored archive contains every write that led to `present` and was applied before
+   * `untilMs`. Tries the histories in `ids`. By default, first tries a restore that names no history, and if that is
+   * refused, tries each history.
    */
   async hasWrites(
     reading: ArchiveReadContext,
@@ -196,7 +197,10 @@ export class RestoreAuditor {
     return null;
   }
 
-  /** Resolves to null if the restore refuses. */
+  /**
+   * Restores history `id` at `point`, and checks that a member once had the resulting state. Resolves to null if the
+   * restore is refused.
+   */
   async #restore(
     reading: ArchiveReadContext,
     id: string | null,

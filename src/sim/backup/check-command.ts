@@ -93,7 +93,7 @@ export async function runCheck(
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
-      // The agent learns of another history with its next listing.
+      // The backup agent notices a second history only when it next lists the archive, so this is no violation yet.
       unproven.push(`${name} needs a choice of a history, but check names ${id ?? "none"}`);
     }
   }

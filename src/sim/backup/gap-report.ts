@@ -10,7 +10,10 @@ import type { RestoreAuditor } from "./auditor.ts";
 import { memberStatuses } from "./check-command.ts";
 import type { SimArchive } from "./sim-archive.ts";
 
-/** The deadline for reporting a gap: four listings. It is below the shortest retention, so a gap cannot expire unreported. */
+/**
+ * The deadline for reporting a gap, in which the agent lists the archive four times. The deadline is below the shortest
+ * retention, so a gap cannot expire unreported.
+ */
 const REPORT_TIMEOUT_MS = 12_000;
 const PAUSE_MS = 1000;
 

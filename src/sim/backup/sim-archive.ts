@@ -118,7 +118,8 @@ export class SimArchive {
   /** Mounts another volume, and returns the objects of the former one. */
   mount(objects: Objects): Objects {
     const former = this.store.objects;
-    // A new map, because an agent also notices a volume that returns.
+    // Agents detect a remount by the identity of this map. Copy it, so that mounting an earlier volume again is
+    // detected too.
     this.store.objects = new Map(objects);
     this.mayHaveGap = true;
     this.recordDamage();
@@ -157,8 +158,8 @@ export class SimArchive {
             const stored = objects.objects.get(name);
             if (stored === undefined || stored === former) return;
             stored.key ??= key;
-            // A test restore with a foreign key does not count. The agent with the right key sees the object at its
-            // next listing.
+            // An object with the wrong encryption key counts as damage. The agent with the right key cannot notice the
+            // object before it next lists the archive.
             if (key !== this.key) this.recordDamage(LIST_EVERY_MS);
             this.unreadable.delete(name);
           });

@@ -16,7 +16,7 @@ export interface FailedRun {
 }
 
 export interface SmallerRun extends FailedRun {
-  /** How many runs were tried to find it. */
+  /** The number of simulations that the search for this smaller run tried. */
   readonly attempts: number;
 }
 

@@ -1,7 +1,7 @@
 /** The report of a campaign, as text and as JSON. */
 import type { Tally } from "./tally.ts";
 
-/** What a command prints. */
+/** The result of `raftkv simulate`, in both output formats. */
 export interface SimulationReport {
   readonly passed: boolean;
   readonly text: string;

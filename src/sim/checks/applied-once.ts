@@ -15,7 +15,7 @@ import { check } from "./violation.ts";
 type Result = ApplyResult["kind"];
 
 interface Frontend {
-  /** For each call that took effect: how many calls of all frontends had taken effect by then. */
+  /** Maps the number of each call that took effect to its position among the applied calls of all frontends. */
   readonly applied: Map<number, number>;
   /** The frontend sends no call below this number again. */
   pending: number;
@@ -64,7 +64,10 @@ export class AppliedOnce {
     }
   }
 
-  /** Returns the results that the next command of the log may have. A server got `result`. */
+  /**
+   * Returns the results that the next command of the log may have, and records the command. `result` is the actual
+   * result, which decides how the model continues if several are allowed.
+   */
   allowedResults(command: Command, result: Result): readonly Result[] {
     const { kind, request, routed } = command;
     if (routed !== null) {

@@ -75,7 +75,7 @@ export class BoundedQueues {
     if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
-    // The leader may send one probe in addition to `maxInflight` messages.
+    // While the leader searches for a follower's match index, it may send one AppendEntries beyond `maxInflight`.
     return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 + pipelined };
   }
 

@@ -93,7 +93,10 @@ export class Checks {
     if (snapshot !== null) this.checkSnapshot(id, snapshot.info.position, snapshot.configuration);
   }
 
-  /** Server `id` is about to start with the files that a rebuild or a rejoin has left. Returns which of the two it was. */
+  /**
+   * Records that server `id` is about to start with repaired files. Returns whether it rebuilt its damaged files, or
+   * rejoined with empty ones.
+   */
   onRepaired(id: MemberId, { hardState, snapshot, log }: RecoveredStorage): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
     // In a cluster without any election so far, a server that rejoins does not abstain.
@@ -127,7 +130,7 @@ export class Checks {
     this.diskOf(id).replaced(hardState);
   }
 
-  /** Server `id`, which is no member, gets new files to join. Everything up to `committed` was committed before. */
+  /** Records that server `id` gets new files to join the cluster. `committed` is the cluster's commit index at that time. */
   joined(id: MemberId, hardState: HardState, committed: LogIndex): void {
     this.configurations.forget(id);
     this.elections.replaced(id, hardState);
@@ -185,7 +188,7 @@ export class Checks {
   afterStep(node: ObservedNode): RaftStatus {
     const status = node.status();
     const before = this.#statuses.get(status.id);
-    // Most steps change nothing that is checked.
+    // Skip the checks if the Raft status is unchanged, as it is after most events.
     if (before === undefined || !isUnchanged(before, status)) this.#checkStep(before, status, node);
     return status;
   }
@@ -211,7 +214,7 @@ export class Checks {
     }
     if (before !== undefined) this.#leaderCompleteness.stepped(before, status, node);
     for (let index = (before?.commitIndex ?? 0) + 1; index <= status.commitIndex; index += 1) {
-      // Entries that only a snapshot contains were checked with its position.
+      // Skip compacted entries: `checkSnapshot` has verified the index and term of the snapshot that covers them.
       if (index >= status.firstLogIndex) this.#committedEntry(node.entryAt(index), status);
     }
     this.#membership.stepped(before, status);

@@ -40,8 +40,8 @@ export class ClientAnswers {
   }
 
   /**
-   * A client begins a call of etcd's API. Returns a function for the revision of its response, which must not be before one that any client
-   * had seen by now.
+   * Records the start of an etcd call. Returns a function that checks the response's revision: it must be at least the
+   * highest revision that any client had seen before the call.
    */
   beginCall(): (revision: Revision) => void {
     const seenBefore = this.#seenRevision;

@@ -37,7 +37,10 @@ export class ExpectedDisk {
   /** The end of the log was lost since the last start. */
   #hasLostLogEnd = false;
 
-  /** `hardState` is that of a server that joins; by default, that of a member of a new cluster. */
+  /**
+   * Pass `hardState` for a server that joins an existing cluster. The default is the hard state of a newly bootstrapped
+   * member.
+   */
   constructor(hardState = INITIAL_HARD_STATE) {
     this.#hardState = hardState;
     this.#requestedHardState = hardState;
@@ -127,7 +130,10 @@ export class ExpectedDisk {
     this.#terms.length = Math.min(this.#terms.length, lastIndex);
   }
 
-  /** Forgets the terms after the previous snapshot unless the log has the new snapshot's last entry: they may never have been committed. */
+  /**
+   * Records that a snapshot replaces the log. If the log lacks the snapshot's last entry, the entries after the
+   * previous snapshot may never have been committed, so their terms become unknown.
+   */
   #replaceBySnapshot({ index, term }: SnapshotPosition): void {
     this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
     this.#snapshotIndex = Math.max(this.#snapshotIndex, index);
@@ -139,10 +145,10 @@ export class ExpectedDisk {
   }
 
   /**
-   * Checks what a server recovered at its start. Anything more than `checkRecovery` asks for counts as durable from now on.
+   * Checks what a server recovered at its start, and counts all of it as durable from now on.
    *
-   * If the end of the log was lost, the log may end earlier, but not before the snapshot. A server cannot notice more: only
-   * a later record proves that a record was durable, and that is lost, too.
+   * If a fault removed the log's tail, the log may end earlier than expected, but not before the snapshot. The server
+   * cannot notice that loss: only a later record shows that a record was durable, and the later records are gone too.
    */
   recovered(found: RecoveredStorage, damaged: boolean): void {
     const { hardState, snapshot, log } = found;
@@ -212,7 +218,8 @@ export class ExpectedDisk {
 
   /** Records a rebuild of damaged files. The term may have risen, and a snapshot may have replaced a conflicting log. */
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
-    // A term or vote that was only requested has not left the server, and may be gone.
+    // Compare with the durable term. A term or vote whose write had not finished was never sent to a peer, so a rebuild
+    // may lose it.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
     if (this.#abstainsForLostTail(hardState)) this.#recordTruncatedTail(hardState);
     const { index, term } = snapshot;

@@ -18,7 +18,10 @@ export interface ReceivedWatchEvent {
   readonly former: KeyValue | null;
 }
 
-/** What one watch must get: each change that it asks for once, in order, and never a part of a revision. */
+/**
+ * Checks the events of one watch. It must receive each matching change once and in order, and no revision may be split
+ * across responses.
+ */
 export class ExpectedEvents {
   readonly #model: StoreModel;
   readonly #filter: WatchFilter;

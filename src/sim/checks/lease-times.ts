@@ -103,7 +103,7 @@ export class LeaseChecker {
     const sets = Array.from({ length: revision - sent.revision + 1 }, (_, n) =>
       history.keysOf(lease, revision - n),
     );
-    // As in etcd, the answer may show a part of a transaction.
+    // Check each key separately, because the response may reflect a partly applied transaction, as in etcd.
     const isRight = [...keys, ...sets.flat()].every((key) =>
       sets.some((set) => set.includes(key) === keys.includes(key)),
     );

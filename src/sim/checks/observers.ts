@@ -209,7 +209,10 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
   };
 }
 
-/** Calls `onFinish` with the content of a snapshot that has the keys, before it is complete. Checkpoints are read from the disk. */
+/**
+ * Wraps a snapshot writer, so that `onFinish` gets the sections of a full snapshot just before it is finished.
+ * Checkpoints contain no keys, so they are checked from the disk instead.
+ */
 function observeWriter(
   writer: SnapshotWriter,
   onFinish: (sections: readonly string[]) => void,

@@ -16,15 +16,18 @@ export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000
 const DAY_MS = 86_400_000;
 
 export class StampCheck {
-  /** A member has given up on a damaged value, which may have been a block of stamps. */
+  /** Whether stamps may be missing, because a member could not repair a damaged value that may have stored them. */
   mayBeLost = false;
   hasSteppedBack = false;
   readonly #expected = new Map<Revision, StoredStamp>();
   #latestMs = 0;
-  /** The time of the log after each command, by its index. */
+  /** The cluster's timestamp after each command, by log index. */
   readonly #timesMs: (number | undefined)[] = [];
 
-  /** Called for each command of the log, in order. `made`: the revision that it has made, if any. */
+  /**
+   * Checks a command's timestamp, and records the expected stamp. Must be called in log order. `made` is the revision
+   * that the command created, or null.
+   */
   recordCommand(index: number, command: Command, clusterVersion: number, made: Revision | null): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
@@ -48,7 +51,7 @@ export class StampCheck {
     return this.#expected.get(revision)?.timeMs ?? 0;
   }
 
-  /** Server `id` has applied a command. The stamp of its latest revision is in memory. */
+  /** Checks the stamp of the latest revision after server `id` has applied a command. That stamp is always in memory. */
   applied(id: MemberId, store: RevisionStore): void {
     this.#checkRevision(id, store, store.revision);
   }

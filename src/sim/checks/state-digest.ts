@@ -39,7 +39,7 @@ export function leasesDigest(leases: Leases): string {
   return digestOf(lines.toSorted());
 }
 
-/** The order in which users and roles were added does not count. */
+/** Returns a digest of the users and roles that ignores the order in which they were added. */
 export function authDigest({ revision, tokenKey, users, roles }: AuthState): string {
   const lines = [
     ...Array.from(users, ([name, user]) => [

@@ -50,7 +50,7 @@ export class StateMachineSafety {
     return machine;
   }
 
-  /** Server `id` committed an entry that is in its log. Another server had committed `known` there. */
+  /** Checks that the entry which server `id` commits equals `known`, which another server committed at the same index. */
   checkSameEntry(id: MemberId, entry: Entry, known: Entry): void {
     const { index, term } = entry;
     check("State Machine Safety", known.term === term && isSameEntry(known, entry), () => {
@@ -95,7 +95,7 @@ export class StateMachineSafety {
     if (withDigest) this.checkState(id, state);
   }
 
-  /** A server passed an entry that has no command. */
+  /** Advances the reference state machine past an entry without a command, such as a leader's no-op. */
   skipped(index: LogIndex): void {
     if (index !== this.#machine.appliedIndex + 1) return;
     this.#machine.skip(index);
@@ -152,7 +152,10 @@ export class StateMachineSafety {
     this.#revisions.push(revisionsOf(this.#machine));
   }
 
-  /** Returns null if no server has applied the entry. A digest after every entry would cost more than the replays do. */
+  /**
+   * Returns the digest of the state after entry `index`, or null if no server has applied it. Replays the log on
+   * demand, which is cheaper than a digest after every entry.
+   */
   #digestAfter(index: LogIndex): string | null {
     if (index > this.#commands.length) return null;
     let replay = this.#replays.find(({ appliedIndex }) => appliedIndex <= index);

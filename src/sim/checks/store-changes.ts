@@ -7,7 +7,7 @@ import type { KeyHistory, ModelChange } from "../model/key-history.ts";
 
 type Store = KvStateMachine["store"];
 
-/** Returns whether a store has exactly the changes of the model from a revision on, up to its own. */
+/** Returns whether the store and the model have the same changes from revision `first` to the store's current revision. */
 export function hasChanges(store: Store, { changes }: KeyHistory, first: Revision): boolean {
   const placeOf = (revision: Revision): number =>
     firstWhere(0, changes.length, (at) => (changes[at]?.modRevision ?? 0) >= revision);

@@ -52,7 +52,8 @@ export function observeWrites(
       check("Pending requests are answered", own.state !== "leftBehind", () => {
         return `server ${id} has not sent a ${command.kind} again for ${Math.round(clock.nowMs() - own.attemptMs)} ms, while later writes were applied`;
       });
-      // The call of a frontend may have reached the log through another member, and earlier.
+      // Only a write that this member routed shows that older writes were overtaken. A frontend's write may have
+      // reached the log earlier, through another member.
       if (kind !== "done" || command.routed !== null) return;
       for (const each of all) {
         if (each.state === "sent" && each.attemptMs + linkTimeoutMs + 1 < beganMs) each.state = "overtaken";

@@ -137,7 +137,10 @@ export const BACKUP_FAULTS = [
   "partitioned",
   "clusterReplaced",
 ] as const;
-/** The faults of standby/standby-rounds.ts. */
+/**
+ * The faults that hit a standby cluster while it copies its source (standby/standby-rounds.ts). "follower" means the
+ * standby's agent, and "load" its bulk copy of all keys.
+ */
 export const FOLLOW_FAULTS = [
   "followerKilled",
   "secondFollower",
@@ -184,7 +187,7 @@ export const NETWORK_FAULTS = [
   "connectionsReset",
   "rebooted",
 ] as const;
-/** The main event of a round in resizing/resizing-rounds.ts. */
+/** The scenarios of a resizing run. Each round of faults and recovery has one (resizing/resizing-rounds.ts). */
 export const RESIZING_EVENTS = [
   "resized",
   "scaledToZero",
@@ -210,7 +213,7 @@ export const RESIZING_FAULTS = [
   "orderForSome",
   "withoutPlatform",
 ] as const;
-/** How a round ends: with a healthy cluster, or with a loss that the model allows. */
+/** The outcomes of a round of faults: the cluster recovered, or the faults destroyed too much for any recovery. */
 export const ROUND_OUTCOMES = ["recovered", "beyondRepair"] as const;
 
 export type DiskFault = (typeof DISK_FAULTS)[number];
@@ -278,7 +281,7 @@ export const FAULT_KINDS = [
   "transferFailed",
   /** A leader that was stopped transferred leadership first. */
   "transferOnStop",
-  /** A limit refused a write: by its quota, or because its rate had delayed the write until the deadline. */
+  /** A write was refused because it exceeded a quota, or because a rate limit delayed it until its deadline. */
   "refusedByQuota",
   "refusedByRate",
   ...LIFECYCLE_FAULTS,
@@ -292,7 +295,10 @@ export const FAULT_KINDS = [
 
 export type FaultKind = (typeof FAULT_KINDS)[number];
 
-/** Faults, and the rare work of a server that they may interrupt. Most bugs that escape need two of these at once. */
+/**
+ * The events whose overlaps are counted: random faults, and the snapshot work that they may interrupt. Most hard bugs
+ * need two such events at once.
+ */
 const PAIRED_KINDS: readonly FaultKind[] = [...RANDOM_FAULTS, "snapshotTaken", "snapshotInstalled"];
 
 /** Two of PAIRED_KINDS, as "kill + pause". */

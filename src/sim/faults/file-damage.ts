@@ -49,7 +49,10 @@ export const flipBit: DamageInjector = (parts) => {
   });
 };
 
-/** Flips a bit where no later record proves that the damaged one was durable. */
+/**
+ * Flips a bit near the end of the log. Damage there is hard to tell from a torn write, because no later record shows
+ * that the data was durable.
+ */
 export const flipBitAtLogEnd: DamageInjector = (parts) => {
   const { random } = parts;
   return changeFile(parts, lastSegmentPath(parts), (bytes) =>
@@ -58,8 +61,8 @@ export const flipBitAtLogEnd: DamageInjector = (parts) => {
 };
 
 /**
- * Cuts off the end of one file. The last segment of the log is spared, because a server cannot notice what that has lost
- * (loseLogEnd).
+ * Truncates a random file. Spares the last log file, because a server cannot notice its truncation; `loseLogEnd` covers
+ * that case.
  */
 export const truncateFile: DamageInjector = (parts) =>
   changeFile(
@@ -189,8 +192,9 @@ function lastSegmentPath(parts: DamageParts): string | null {
 }
 
 /**
- * Picks the snapshot, a file of a value segment, a log segment or the state file. There may be many segments. Segments after the last one that the state
- * file names are spared: if that is an older copy, nothing else shows it. Returns null if there is no file.
+ * Picks a file to damage: the snapshot, a segment file, a log file or the state file. Returns null if there is none.
+ * Spares log files that are newer than the state file, because they are the only evidence that the state file is an
+ * outdated copy.
  */
 function pickFile(parts: DamageParts, isAllowed: (name: string) => boolean): string | null {
   const { disk, serverId, random } = parts;

@@ -179,7 +179,7 @@ export class HealedCluster {
     return leader;
   }
 
-  /** The configuration of the leader; without one, the committed configuration. */
+  /** The leader's configuration, or the committed configuration if there is no leader. */
   get configuration(): Configuration {
     return this.leader?.node.status().configuration ?? this.cluster.checks.configurations.committed;
   }
@@ -242,7 +242,8 @@ export class HealedCluster {
       this.runUntil(durationUs, () => this.hasConverged) || this.hasConverged;
     check(
       "Convergence",
-      // A client that has picked only servers outside the cluster gives up after its last attempt.
+      // Wait longer if a client is still busy. It may be calling only removed servers, and then has to wait for its
+      // last attempt to time out.
       agreeWithin(allowedUs) || (this.clients.some(({ idle }) => !idle) && agreeWithin(ETCD_ATTEMPT_MAX_US)),
       () => {
         return `the servers do not agree ${(allowedUs / 1e6).toFixed(1)} s ${what}: ${this.describe()}`;

@@ -33,7 +33,7 @@ const MAX_SNAPSHOT_ROUNDS = 6;
 /** How many times a leak check may fail before that counts as a violation. */
 const MAX_ATTEMPTS = 4;
 
-/** A chunk of a former leader. A server answers it without looking at the snapshot. */
+/** A snapshot chunk with a stale term. A server rejects it without reading its data, so it only occupies a queue slot. */
 const OLD_CHUNK: SnapshotChunk = {
   kind: "snapshotChunk",
   term: 0,
@@ -108,9 +108,9 @@ function checkLogLengths(healed: HealedCluster): void {
 }
 
 /**
- * Every file of a server must be valid and in use. Others would fill the disk until the next start deletes them. Open are the last
- * segment of the log, the values of each value segment, and a snapshot with one of its segments for each member that does not run.
- * The leader may hold old log files for such a member.
+ * Checks that a server keeps no unused files, which would fill the disk until its next start, and leaks no file
+ * handles. It may keep open the last log file and each segment's values. For each member that is down, the leader may
+ * also keep a snapshot and one segment open, and retain old log files.
  */
 function checkFiles(healed: HealedCluster): void {
   const transfers = healed.configuration.length - healed.members.length;
@@ -119,7 +119,7 @@ function checkFiles(healed: HealedCluster): void {
       if (state.kind !== "running") return [];
       const content = healed.outcomeOf(readServer(disk.files, serverFiles(STATE_DIRECTORY, id), id));
       const segments = state.machine.store.segments.all();
-      // Both files stay open for appending until a checkpoint has all of the segment.
+      // A segment's keys file and values file stay open for appending until a checkpoint covers the whole segment.
       const hasCheckpoint = content?.state.segments !== undefined;
       const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
       // Two files are always open: the log, and the file that records where the log ends.
@@ -187,7 +187,7 @@ function checkRetention(healed: HealedCluster, retention: AutoCompactionRetentio
   });
 }
 
-/** No call waits, so each server must accept as many as its limits allow. */
+/** Checks that no queue slots have leaked: an idle server must accept exactly as many concurrent calls as its limits allow. */
 function checkCapacity(healed: HealedCluster): void {
   // Disable authentication: with it, each watch message needs a read, which would occupy the read queue.
   if (healed.cluster.checks.stateMachine.model.present.users.isEnabled)
@@ -201,9 +201,9 @@ function checkCapacity(healed: HealedCluster): void {
 }
 
 /**
- * Calls `find` again after a while if it finds anything, and returns what is still there in the end. The leader itself may have
- * written something just now, for example to end a lease, and a snapshot may be due. A wait in which the stores shrink does not count:
- * on a tight disk, each collection waits for the checkpoint of the last one.
+ * Retries `find` until it reports no problems, and returns those left after the last attempt. Problems can be
+ * temporary: the leader may just have expired a lease, or a snapshot may be due. An attempt is not counted while the
+ * stores shrink, because on a nearly full disk each garbage collection waits for a checkpoint.
  */
 function repeatWhileAny(
   healed: HealedCluster,

@@ -30,7 +30,7 @@ const LOSS_DELAY_US = 20_000;
 /** How long a lost leader is away: long enough for an election. */
 const MIN_ABSENCE_US = 300_000;
 const MAX_ABSENCE_US = 1_500_000;
-/** After these refusals the same change may succeed soon. */
+/** The refusals of a membership change that are temporary, so that the operator retries. */
 const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
   "notReady",
   "inProgress",
@@ -84,12 +84,12 @@ export class MembershipActions {
     this.#isStopped = true;
   }
 
-  /** Starts a random change or sequence, beside the one that is in progress. */
+  /** Starts a random membership action, concurrently with any that is in progress. */
   begin(): void {
     this.#act().catch(this.#cluster.fail);
   }
 
-  /** Takes one action after the other. */
+  /** Runs random membership actions one after another, with pauses between them. */
   async #work(): Promise<void> {
     const restUs = this.#cluster.random.pick([STEP_US, 10 * STEP_US]);
     for (;;) {
@@ -114,7 +114,7 @@ export class MembershipActions {
       () => this.#removeForAWhile(member),
       () => this.#removeForAWhile(member),
       () => this.#changeAcrossElection(member, outsider),
-      // An operator replaces the server soon, and mostly removes it then.
+      // A lost disk makes the server get new files, after which `replaced` usually removes it from the cluster.
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
       async () => this.#loseDisk(member),
@@ -202,7 +202,7 @@ export class MembershipActions {
     }
   }
 
-  /** Asks for a change until it is made, or refused for good. Returns whether it is made. */
+  /** Retries a membership change until it succeeds or is refused permanently. Resolves to whether the change is in effect. */
   async #change(change: Change): Promise<boolean> {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
       if (attempt > 0) await this.#pause(RETRY_DELAY_US);

@@ -46,7 +46,8 @@ export function reclaimSpace(healed: HealedCluster): void {
   const liveBytes =
     live.reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0) +
     blocks.values().reduce((sum, start) => sum + stampBytes(start), 0);
-  // The segment with the last change stays, and so does the one that is being filled with collected values.
+  // Allow for two segments that cannot be freed: the one with the latest write, and the one into which garbage
+  // collection copies live values.
   const maxBytes = MAX_SPACE_AMPLIFICATION * liveBytes + 2 * segmentBytes;
   // A transfer to a member that has stayed down keeps the files of its snapshot while it waits.
   const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;

@@ -10,7 +10,7 @@ import { readSome } from "../world/clients/range-client.ts";
 import { SimWatcher } from "../world/clients/watcher.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 
-/** The probability of this phase in runs whose reads take only a few keys per step. */
+/** The probability of testing slow readers. It applies only to runs that split reads into steps of a few keys. */
 const PHASE_CHANCE = 0.5;
 /** The probability that the history limits are lifted during the phase. */
 const UNLIMITED_HISTORY_CHANCE = 0.8;

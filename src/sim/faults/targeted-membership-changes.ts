@@ -166,7 +166,7 @@ function undoRemoval(healed: HealedCluster): void {
   healed.converge(`after server ${server.id} was killed`);
 }
 
-/** Kills one of three voters. The leader must refuse to remove itself, because that would leave no quorum. */
+/** Kills one of three voters. The leader must then refuse to remove itself, because that would leave no quorum. */
 export function removeNeededVoter(healed: HealedCluster): void {
   const picked = healed.pickFollower();
   if (picked === null || votersOf(healed.configuration).length !== 3) return;

@@ -11,8 +11,8 @@ import type { Site } from "./site.ts";
 
 const MAX_PAUSE_MS = 400;
 /**
- * The peer RPCs that must refuse anonymous callers. Claim is open at a member without files; Admit and Restore need
- * --auto-join.
+ * The peer RPCs that must refuse anonymous callers. Three are left out: a member without files accepts the Claim RPC
+ * from anyone, and the Admit and Restore RPCs need --auto-join.
  */
 const PEER_ONLY_PATHS = pathsWhere(
   ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),

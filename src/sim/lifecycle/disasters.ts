@@ -35,7 +35,8 @@ export async function forceCluster(
   survivor.flags.forceNewCluster = true;
   survivor.start();
   await site.adoptClusterOf(survivor);
-  // Backup runs read every value whenever a member applies an entry, so a lost one would end that member.
+  // Destroy no value in simulations of backups. Their checks read every value after each applied entry, so a lost value
+  // would crash the member.
   const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
   if (mayLoseValue && environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
   await site.requireEventually(`${survivor.host} has kept all writes`, () => hasRead(survivor));

@@ -61,7 +61,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     context.exposure.add(machine, "markBehind");
     machine.losePower();
     const undo = await loseLastSectors(context, machine);
-    // The loss may leave no trace. The member could then elect a follower that lags, so the others replicate their logs first.
+    // Keep the member down while the others elect a leader and replicate. It may not notice its lost writes, and could
+    // otherwise vote for a follower that lacks them too.
     await context.site.sleep(ELECTION_MS);
     machine.start();
     return undo;
@@ -90,7 +91,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     machine.start();
     return () => {};
   },
-  /** Zeroes the oldest values at all other members. */
+  /** Zeroes the oldest values at every member except `spared`, which then holds their only copy. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
       const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES_FILE.test(name));
@@ -110,7 +111,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, FaultInjector>> = {
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
     site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
     disk.capacityBytes = disk.usedBytes;
-    // The round frees the space when the member has shown that it can start with its reserve.
+    // Leave the disk full. `Round` frees it later, after checking that the member can start by releasing its reserve
+    // file.
     if (hasReserve) return () => {};
     return () => void (disk.capacityBytes = Infinity);
   }),

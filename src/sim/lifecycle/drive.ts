@@ -62,8 +62,9 @@ export class Drive {
   }
 
   /**
-   * Returns the file system for one start. An operation takes effect when it is called, and an fsync when it ends. So no volume is
-   * mounted between a member's check of its directory and the operation: no program can prevent that with paths.
+   * Returns the file system for one process. Operations take effect when they are called, except fsync, which takes
+   * effect when it completes. So a volume is never swapped between a member's check of its directory and its next
+   * operation, a race that no path-based program could avoid.
    */
   fileSystemOf(subject: string, clock: SimProcess): FileSystem {
     const { random, settings, fail } = this.#environment;

@@ -20,7 +20,7 @@ export type FaultEffect =
   | "logDamaged"
   /** The `synced-end` file, which records the last synced entry, may lag: it is damaged, or the power was cut. */
   | "markBehind"
-  /** The member has its files from before a rejoin again. Only other members can tell. */
+  /** The member runs on the files that it had before its last rejoin. Only the other members can detect that. */
   | "formerIncarnation"
   /** The member runs on an older copy of its files, and cannot detect that. */
   | "rolledBack";
@@ -54,7 +54,10 @@ export class FaultExposure {
     );
   }
 
-  /** Whether too few members have intact files to take the others back. The cluster may then wait for --force-new-cluster. */
+  /**
+   * Whether too few members have intact files to form the quorum that the others need to rejoin. The cluster may then
+   * stay down until --force-new-cluster.
+   */
   get mayStayDown(): boolean {
     // Rebuilding a state file by a term poll needs an exact `synced-end` file, and the files of every voter.
     const canPollTerms = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
@@ -62,7 +65,7 @@ export class FaultExposure {
     return !(canPollTerms && this.#members > 1) && this.#members - unfit.length < majority(this.#members);
   }
 
-  /** Returns how many members have all these harms. */
+  /** Returns the number of members that suffer from all of the given fault effects. */
   #count(...harms: readonly FaultEffect[]): number {
     return [...this.#effects.values()].filter((own) => harms.every((harm) => own.has(harm))).length;
   }

@@ -10,9 +10,9 @@ export interface FaultContext {
   readonly clients: Clients;
   readonly random: Random;
   readonly exposure: FaultExposure;
-  /** Copies of the volumes from the beginning of the round. */
+  /** Copies of the volumes, taken before this round of faults began. */
   readonly backups: ReadonlyMap<SimMachine, Volume>;
-  /** The machines that lack their own volume, or whose clone runs. They get no second mistake of that kind. */
+  /** The machines that run on a wrong volume, or that have a running clone. No further volume fault is injected into them. */
   readonly displaced: Set<SimMachine>;
 }
 

@@ -20,7 +20,7 @@ export class WriteLedger {
   acknowledged: number[] = [];
   /** The volumes that are mounted, or that the operator will mount again. */
   readonly volumes: Set<Volume> = new Set();
-  /** Writes whose value faults have hit on every volume that had it. Their reads may fail, but their keys must exist. */
+  /** The writes whose value was damaged on every volume that had it. Reads of them may fail, but their keys must still exist. */
   readonly destroyed: Set<number> = new Set();
   /**
    * The writes whose value is damaged, by volume. A second copy in that volume's log does not count, because the member
@@ -46,7 +46,8 @@ export class WriteLedger {
       this.#intactKeys.set(values, textOf(file));
     change();
     volume.noteDamage(damaged);
-    // A copy that has moved is of no use: records name their values by offset.
+    // A value that is no longer at its original offset counts as damaged, because the keys file refers to values by
+    // offset.
     const after = parent.get(name) === null ? null : copiesIn(file);
     const hit = [...before]
       .filter(([offset, write]) => after?.get(offset) !== write)
@@ -65,7 +66,10 @@ export class WriteLedger {
       .filter(({ parent, name }) => directories.has(parent) && parent.get(name) === null);
   }
 
-  /** Returns the writes whose reads may fail: the destroyed ones, and those whose last copies must be kept but cannot be located. */
+  /**
+   * Returns the writes whose reads may fail. Either every copy of the value is destroyed, or the remaining copies
+   * cannot be found because their keys files are damaged.
+   */
   lostWrites(): ReadonlySet<number> {
     const unlocated = new Map([...this.volumes].map((volume) => [volume, this.#unlocatableWritesOn(volume)]));
     let left = new Set(unlocated.values().flatMap((writes) => writes));
@@ -88,7 +92,10 @@ export class WriteLedger {
     this.#intactKeys.clear();
   }
 
-  /** Must be called before a member removes, cuts or replaces a file. Checks afterwards that no last copy was in it. */
+  /**
+   * Checks that a member does not destroy the last copy of an acknowledged write. Call it before the member removes,
+   * truncates or replaces the file; the check runs right after that operation.
+   */
   checkLastCopyKept(volume: Volume, path: string, what: string): void {
     if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
     const found = volume.files().find((each) => each.path === path);

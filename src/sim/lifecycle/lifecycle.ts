@@ -27,11 +27,14 @@ import { rollBackMajority } from "./rollback.ts";
 import { restoreFileCopies } from "./file-copies.ts";
 import { injectMixedDamage } from "./mixed-damage.ts";
 
-/** Converts `faultPhaseUs` to a number of rounds. That many run with a single member, and as many with all `servers`. */
+/**
+ * The nominal duration of one round of faults and recovery. Dividing `faultPhaseUs` by it gives the number of rounds,
+ * which run first on a single member and then on a full cluster.
+ */
 const ROUND_US = 4_000_000;
-/** The number of single-fault rounds before each full round. */
+/** The number of quick rounds, with one damaged file each, that precede each round of mixed faults. */
 const SHORT_ROUNDS = 2;
-/** In a run with network faults, this many outage rounds replace each ordinary round. */
+/** Multiplies the number of rounds in a simulation of DNS, address and connection faults. */
 const OUTAGE_ROUNDS = 2;
 /** A run with more events than this counts as a livelock. */
 const MAX_EVENTS = 1_000_000;

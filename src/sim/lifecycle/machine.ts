@@ -35,7 +35,7 @@ export interface MachineFlags {
   secret?: string;
   /** The path of a backup. */
   restore?: string;
-  /** Returns what --auto-join gives to the process with this clock. */
+  /** Returns the --auto-join settings for a newly started process, given that process's clock. */
   autoJoin?: (clock: SimProcess) => AutoJoin;
 }
 
@@ -55,12 +55,12 @@ export class SimMachine {
   lastError = "";
   /** The errors of the starts that have given up on damaged files. */
   readonly damagedStarts: string[] = [];
-  /** Whether `start` has no effect. */
+  /** Whether the service is masked, as in systemd: `start` then starts no process. */
   isMasked = false;
   hasStartedWithFiles = false;
-  /** Whether each start must find the term, vote and entries that were durable. All damage must then use `Ledger.damage`. */
+  /** Whether each start must find the term, vote and entries that were durable. All damage must then use `WriteLedger.damage`. */
   checksDurability = false;
-  /** Replaces parts of the simulated system. */
+  /** Overrides for the server's simulated dependencies, such as its wall clock or engine factory. */
   system: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
   config: Config | null = null;
@@ -247,7 +247,8 @@ function configOf({ snapshot, history }: SimulationSettings): Config {
     // Half as many heartbeats as by default: they are most of the events of a run.
     raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
     hasAccounting: false,
-    // These warnings depend on the real time, and the journal would write them to the simulated disk.
+    // Disable the warnings about slow operations. They depend on real time and are written to the simulated disk, so
+    // runs would not be deterministic.
     slow: { callMs: Infinity, applyMs: Infinity },
     history: { ...config.history, revisions: Math.max(30, history.revisions) },
     snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },

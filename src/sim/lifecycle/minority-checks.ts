@@ -67,7 +67,10 @@ async function checkSecondClusterReported(site: Site, machine: SimMachine): Prom
   });
 }
 
-/** A member starts, or rebuilds its files, if its full disk is the only fault that is left. */
+/**
+ * Checks that a member whose only remaining fault is a full disk does not stay down while it could still release its
+ * reserve file.
+ */
 export async function checkReserveIsUsed({ site }: FaultContext): Promise<void> {
   const [machine, ...others] = site.machines.filter(({ drive }) => drive.disk.capacityBytes !== Infinity);
   if (machine === undefined || others.length > 0) return;

@@ -69,7 +69,10 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
     return () => {};
   }),
 
-  /** A copy of the member starts at another address, beside the original or before it. The round removes it after the recovery. */
+  /**
+   * Starts a clone of the member at another address, while the original is running or stopped. `Round` kills the clone
+   * after the cluster has recovered.
+   */
   clonedVolume: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure, displaced } = context;
     const { spare } = site;
@@ -85,7 +88,10 @@ export const MISTAKE_ACTIONS: Readonly<Record<OperatorMistake, FaultInjector>> =
     return () => machine.start();
   }),
 
-  /** With etcd's flags the files decide which member a process is, so this also swaps the addresses of two members. */
+  /**
+   * Swaps the volumes of two members. With etcd's flags a member's identity comes from its files, so the two in effect
+   * swap addresses.
+   */
   swappedVolumes: exclusiveVolumeFault(async (context, machine) => {
     const { site, random, exposure, displaced } = context;
     const other = random.pick(site.machines);

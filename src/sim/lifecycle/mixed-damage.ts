@@ -48,7 +48,7 @@ export function cutLog(site: Site, { host, drive: { volume } }: SimMachine): voi
   const found = volume.logFiles().at(-1);
   if (found === undefined) return;
   const bytes = stripLogPadding(found.file.read());
-  // Cut at a record boundary, because `Ledger` would count the value in a partial record as an intact copy.
+  // Cut at a record boundary, because `WriteLedger` would count the value in a partial record as an intact copy.
   const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(END) + 1;
   site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);
   site.ledger.damage(volume, found, () => found.file.truncate(size));

@@ -22,15 +22,15 @@ import type { RecoveredStorage, Storage } from "../../engine/storage/storage.ts"
 import { check } from "../checks/violation.ts";
 
 export class DurabilityObligations {
-  /** Whether a fault has hit the log in this round. */
+  /** Whether a fault has damaged the log since the cluster last recovered. */
   isLogDamaged = false;
-  /** Whether a fault has hit the `synced-end` file, which records the last synced entry, in this round. */
+  /** Whether a fault has damaged the `synced-end` file, which records the last synced entry, since the cluster last recovered. */
   isMarkDamaged = false;
   /** Whether the power was cut since the last start, so that the `synced-end` file may lag. */
   hasLostPower = false;
   #identity: ServerIdentity | null = null;
   #hardState: HardState = INITIAL_HARD_STATE;
-  /** The end of the snapshot, and the entries after it. */
+  /** The positions that the member must recover: the snapshot's last entry, and each durable entry after it. */
   #log: readonly SnapshotPosition[] = [];
 
   copy(): DurabilityObligations {
@@ -134,7 +134,7 @@ function logAfter(log: readonly SnapshotPosition[], write: LogWrite): readonly S
   }
 }
 
-/** Returns whether the member helps to elect no leader that may lack the entry. */
+/** Returns whether the hard state keeps the member from voting for any candidate that may lack `entry`. */
 function abstainsFor({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPosition): boolean {
   if (abstainsUntil === null) return false;
   return hasLostEnd === true ? !endsBefore(abstainsUntil, entry) : abstainsUntil.index >= entry.index;

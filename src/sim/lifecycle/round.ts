@@ -74,7 +74,8 @@ export class Round {
       if (random.chance(0.15)) await this.#undoOne();
     }
     await checkDuringFaults(this.#context);
-    // After a rollback, a restart of all members may lose writes, and little could be checked.
+    // Seldom restart all members after a volume was rolled back. That combination may legitimately lose writes, which
+    // disables most checks.
     if (random.chance(this.exposure.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopInTurn();
       for (let left = random.int(0, 3); left > 0; left--) await this.#injectAny();
@@ -130,8 +131,9 @@ export class Round {
   }
 
   /**
-   * Stops all members under load, so that no member can repair the faults that follow at once. Resolves to their order. The victim is in
-   * the middle: the members before it are behind, and form a majority with it.
+   * Stops the members one by one while clients write, so that none can repair the next faults immediately. Resolves to
+   * the stop order. The victim stops in the middle, so the members stopped earlier lag behind it and form a majority
+   * with it.
    */
   async #stopInTurn(): Promise<readonly SimMachine[]> {
     const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
@@ -200,7 +202,10 @@ export class Round {
     return this.exposure.mayStayDown || this.exposure.mayLoseWrites;
   }
 
-  /** Resolves to false if the cluster stays down, and the model allows that. */
+  /**
+   * Waits until every member votes and serves all writes. Resolves to false if the cluster stays down after faults that
+   * are severe enough to excuse it.
+   */
   async #awaitService(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
     if (site.ledger.destroyed.size > 0) await giveUpMissingValues(site);

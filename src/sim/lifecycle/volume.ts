@@ -15,7 +15,7 @@ export interface VolumeFile {
   readonly file: MemoryFile;
 }
 
-/** What can be mounted at the data directory of a machine. */
+/** A simulated disk volume, which can be mounted at any machine's data directory. */
 export class Volume {
   readonly root: MemoryDirectory;
   readonly obligations: DurabilityObligations;

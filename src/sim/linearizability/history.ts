@@ -66,19 +66,19 @@ export class OperationHistory {
     return this.#operations;
   }
 
-  /** Returns the function that records the result. It may be called once. */
+  /** Records the invocation of a put. Returns a function to call once with its outcome. */
   put(invocation: Invocation, value: Value): (outcome: PutObservation) => void {
     const put: Put = { ...invocation, kind: "put", value, outcome: { kind: "unknown" } };
     return this.#begin(put, (outcome) => ({ ...put, outcome }));
   }
 
-  /** Returns the function that records the result. It may be called once. */
+  /** Records the invocation of a get. Returns a function to call once with its outcome. */
   get(invocation: Invocation): (outcome: GetObservation) => void {
     const get: Get = { ...invocation, kind: "get", outcome: { kind: "unanswered" } };
     return this.#begin(get, (outcome) => ({ ...get, outcome }));
   }
 
-  /** Returns the function that records the result. It may be called once. */
+  /** Records the invocation of a compare-and-swap. Returns a function to call once with its outcome. */
   compareAndSwap(
     invocation: Invocation,
     expected: Value,

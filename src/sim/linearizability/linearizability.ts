@@ -123,7 +123,10 @@ function asKnownAt(operation: HistoryOperation, until: number): HistoryOperation
   return { ...operation, outcome: { kind: "unknown" } };
 }
 
-/** Says why an access cannot come next. `blocked` is sorted by end. */
+/**
+ * Explains why an operation cannot be linearized next. The second argument lists the remaining required operations by
+ * completion time.
+ */
 function describeObstacle(
   access: RegisterAccess,
   [first]: readonly RegisterAccess[],

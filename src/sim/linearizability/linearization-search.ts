@@ -27,17 +27,17 @@ export type SearchResult =
   | { readonly kind: "impossible"; readonly deadEnd: DeadEnd }
   | { readonly kind: "outOfBudget" };
 
-/** The longest order that the search found, and what is left. */
+/** The longest partial linearization that a failed search found, and the operations that it could not add. */
 export interface DeadEnd {
   /** The accesses that were ordered, in that order. */
   readonly placed: readonly RegisterAccess[];
   /** The register's value after `placed`; null if no remaining access needs it. */
   readonly held: RegisterValue | null;
-  /** The accesses that could not be placed, required and optional ones, by start. */
+  /** The register accesses that could not be linearized, sorted by invocation time. Includes those with an unknown outcome. */
   readonly unplaced: readonly RegisterAccess[];
 }
 
-/** The next step: place an access, or leave the value that the register holds. */
+/** A step of the search: linearize an access next, or "leave", which allows the register's current value to be overwritten. */
 type Move = RegisterAccess | "leave";
 
 /** A state to which the search can return, to try another move. */
@@ -48,15 +48,18 @@ interface Choice {
   tried: number;
 }
 
-/** The best dead end so far. */
+/** The longest partial linearization so far, kept to explain a violation. */
 interface DeadEndNote {
   readonly placed: readonly RegisterAccess[];
   readonly held: RegisterValue | null;
-  /** The number of required accesses that were left. */
+  /** The number of completed operations that this partial linearization lacks. */
   readonly requiredCount: number;
 }
 
-/** Searches an order. A register can be searched only once, because the search changes the counts of its values. */
+/**
+ * Searches for a linearization of the operations on one key. Each `Register` can be searched only once, because the
+ * search mutates the counters in its values.
+ */
 export function searchLinearization(register: Register, budget: StepBudget): SearchResult {
   const unplaced = unsatisfiable(register);
   if (unplaced.length === 0) return new LinearizationSearch(register, budget).run();
@@ -151,13 +154,16 @@ class LinearizationSearch {
     }
   }
 
-  /** Sets the value of the register, and places all accesses that only read it. */
+  /** Sets the register's value, and linearizes every read of that value that real-time order allows next. */
   #setValue(value: RegisterValue | null): void {
     this.#currentValue = value;
     this.#pending.sweep(({ needs, sets }) => sets === null && needs === value);
   }
 
-  /** Gives up the current value, and places the unread writes that the next write will overwrite. */
+  /**
+   * Allows the current value to be overwritten, and linearizes the writes whose values are never read. The next write
+   * hides them.
+   */
   #releaseValue(): void {
     this.#currentValue = null;
     this.#pending.sweep(({ needs, sets, required }) => required && needs === null && sets?.needs === 0);
@@ -168,7 +174,10 @@ class LinearizationSearch {
     this.#currentValue = held;
   }
 
-  /** Returns the swaps that need the held value, and "leave" if the value is no longer needed or can be set again in time. */
+  /**
+   * Returns the possible moves while the register has the value `held`: each compare-and-swap that expects it, and
+   * "leave" (overwrite it) if no read needs it or a later write can restore it in time.
+   */
   #movesFrom(held: RegisterValue): readonly Move[] {
     const swaps = this.#nextSwaps(held);
     if (!this.#pending.isSetInTime(held)) return swaps;
@@ -176,7 +185,7 @@ class LinearizationSearch {
     return [...swaps.filter(({ required }) => required), "leave", ...optional];
   }
 
-  /** Returns one swap from `held` to each other value. */
+  /** Returns the compare-and-swaps that expect `held` and can be linearized next, one for each new value. */
   #nextSwaps(held: RegisterValue): readonly RegisterAccess[] {
     if (held.needs === 0) return [];
     const swaps = new Map<RegisterValue, RegisterAccess>();
@@ -187,7 +196,10 @@ class LinearizationSearch {
     return [...swaps.values()];
   }
 
-  /** Returns one write of each needed value. The value that is needed first comes first. */
+  /**
+   * Returns the candidates for the next write: one for each value that a remaining operation reads, the earliest
+   * deadline first.
+   */
   #nextWrites(): readonly RegisterAccess[] {
     const writes = new Map<RegisterValue, RegisterAccess>();
     const urgency = new Map<RegisterValue, number>();
@@ -204,7 +216,10 @@ class LinearizationSearch {
     return byUrgency.map((value) => writes.get(value)).filter((write) => write !== undefined);
   }
 
-  /** Places the write and everything that depends on it. Returns false, and changes nothing, if that is impossible now. */
+  /**
+   * Linearizes a write together with all reads and compare-and-swaps that depend on its value. Returns false, and
+   * changes nothing, if that is not possible yet.
+   */
   #placeWithDependents(write: RegisterAccess): boolean {
     const start = this.#pending.placedCount;
     this.#applyMove(write);
@@ -243,12 +258,15 @@ function keepFirstToEnd(kept: Map<RegisterValue, RegisterAccess>, access: Regist
 }
 
 /**
- * The states that a search has visited: which accesses are placed, and which value the register holds. A state need not be
- * searched if a visited one differs only in having fewer optional accesses placed: any order that completes the new state
- * also completes the visited one.
+ * Memoises the search's states. A state is the set of linearized accesses and the register's value. A new state is
+ * skipped if a visited one differs only in having linearized fewer optional accesses (those with an unknown outcome):
+ * any order that completes the new state would also complete the visited one.
  */
 export class VisitedStates {
-  /** The sets of placed optional accesses, by the value and the placed required accesses. */
+  /**
+   * The visited states. The key encodes the register's value and the linearized required accesses; each bit set lists
+   * linearized optional accesses.
+   */
   readonly #visited = new Map<string, Uint32Array[]>();
   readonly #budget: StepBudget;
 
@@ -268,10 +286,16 @@ export class VisitedStates {
   }
 }
 
-/** A state needs much more memory than a step, so it costs more of the budget. */
+/**
+ * The number of steps that remembering one state counts against the search's step limit, so that the limit also bounds
+ * memory.
+ */
 const STEPS_PER_STATE = 50;
 
-/** Encodes the bits without the full words at the start and the empty words at the end: accesses are placed by time. */
+/**
+ * Encodes a bit set as a short string. Omits leading all-one words and trailing zero words, which are common because
+ * accesses are linearized roughly in time order.
+ */
 function textOf(bits: Uint32Array): string {
   let from = 0;
   while (bits[from] === 0xffff_ffff) from += 1;

@@ -32,9 +32,9 @@ export class StepBudget {
 class Link {
   previous: Link = this;
   next: Link = this;
-  /** The access that starts here. */
+  /** The access whose invocation this list node represents, or null. */
   readonly starting: PendingAccess | null;
-  /** The access that ends here. Both are null at the edge, which is before the first and after the last link. */
+  /** The access whose completion this list node represents, or null. The list's sentinel has neither `starting` nor `ending`. */
   readonly ending: PendingAccess | null;
 
   constructor(starting: PendingAccess | null, ending: PendingAccess | null) {
@@ -77,12 +77,15 @@ export class PendingAccesses {
   readonly #placed: PendingAccess[] = [];
   readonly #budget: StepBudget;
   #requiredCount = 0;
-  /** One bit for each required access, by start. It is set when the access is placed. */
+  /** One bit for each access that certainly took effect, in invocation order. The bit is set once the access is linearized. */
   readonly placedRequired: Uint32Array;
-  /** One bit for each optional access. */
+  /** One bit for each access with an unknown outcome. The bit is set once the access is linearized. */
   readonly placedOptional: Uint32Array;
 
-  /** `accesses` are sorted by start. This updates the counts of their values from now on. */
+  /**
+   * `accesses` must be sorted by invocation time. This object maintains the reader and writer counts in their
+   * `RegisterValue`s.
+   */
   constructor(accesses: readonly RegisterAccess[], budget: StepBudget) {
     this.#budget = budget;
     let optionalCount = 0;
@@ -95,7 +98,7 @@ export class PendingAccesses {
     this.placedOptional = new Uint32Array(Math.ceil(optionalCount / 32));
   }
 
-  /** The number of required accesses that are not placed yet. */
+  /** The number of accesses that certainly took effect and are not linearized yet. */
   get requiredCount(): number {
     return this.#requiredCount;
   }
@@ -109,7 +112,10 @@ export class PendingAccesses {
     return this.#placed.map(({ access }) => access);
   }
 
-  /** Calls `take` with each access that may be next, by start, and places those for which it returns true. */
+  /**
+   * Calls `take` with each access that real-time order allows next, in invocation order, and linearizes those for which
+   * it returns true.
+   */
   sweep(take: (access: RegisterAccess) => boolean): void {
     let steps = 1;
     for (let link = this.#sentinel.next; link.starting !== null; link = link.next) {
@@ -133,7 +139,7 @@ export class PendingAccesses {
     return link.starting !== null;
   }
 
-  /** Places an access that may be next. */
+  /** Appends `access` to the linearization. Real-time order must allow it to come next. */
   place(access: RegisterAccess): void {
     const before = this.#placed.length;
     this.sweep((candidate) => candidate === access);

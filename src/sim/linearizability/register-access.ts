@@ -14,15 +14,15 @@
 import { assert } from "../../base/assert.ts";
 import { completedAt, describeOperation, type HistoryOperation, type Value } from "./history.ts";
 
-/** A value that some access needs or sets. The search updates the counts, which exclude placed accesses. */
+/** A value that some access reads or writes. The search updates the counts as it linearizes accesses. */
 export interface RegisterValue {
   readonly id: number;
   readonly value: Value;
-  /** The number of unplaced accesses that read this value. */
+  /** The number of accesses that read this value and are not linearized yet. */
   needs: number;
-  /** The number of unplaced accesses that read this value and certainly took effect. */
+  /** The number of accesses that read this value, certainly took effect, and are not linearized yet. */
   requiredNeeds: number;
-  /** The number of unplaced accesses that write this value. */
+  /** The number of accesses that write this value and are not linearized yet. */
   setters: number;
 }
 
@@ -30,7 +30,7 @@ export interface RegisterAccess {
   readonly operation: HistoryOperation;
   /** The value that the register must have just before; null: any value. */
   readonly needs: RegisterValue | null;
-  /** The value of the register just after; null: unchanged. At least one of the two is set. */
+  /** The value that the access writes; null if it only reads. Every access reads, writes, or does both. */
   readonly sets: RegisterValue | null;
   /** Whether the access certainly took effect. */
   readonly required: boolean;
@@ -97,7 +97,7 @@ function accessOf(operation: HistoryOperation, values: ValueTable): RegisterAcce
   return { ...access, needs: values.of(expected), sets: value === expected ? null : values.of(value) };
 }
 
-/** Returns the accesses without optional ones whose value no other access needs. */
+/** Drops the writes with an unknown outcome whose value is never read, because they cannot change the verdict. */
 function withoutUnreadOptional(accesses: readonly RegisterAccess[]): readonly RegisterAccess[] {
   const needed = new Set(accesses.map(({ needs }) => needs));
   const left = accesses.filter(({ required, sets }) => required || (sets !== null && needed.has(sets)));

@@ -87,7 +87,7 @@ function mayChange(operation: KvOperation, key: string): boolean {
   return operation.kind === "delete" && contains(operation.range, key);
 }
 
-/** Returns a text that differs if any field does. */
+/** Formats a response with all of its fields, so that responses can be compared as text. */
 export function describeResponse(response: ModelResponse): string {
   const { revision, pairs, count, more, succeeded, responses } = response;
   const parts = [...pairs.map(describeKeyValue), ...responses.map(describeResponse)];
@@ -179,7 +179,8 @@ class Evaluation {
     const all = revision > 0 ? this.#state.history.rangeAt(range, revision) : this.#currentPairs(range);
     const chosen = countOnly ? [] : filteredAndSorted(all, operation);
     const page = chosen.slice(0, limit > 0 ? limit : Infinity);
-    // etcd answers from its index, which has no leases, unless it needs the values for the order.
+    // With keys_only, etcd answers from its index, which stores no lease ids. It returns them only if sorting by value
+    // makes it read the full pairs.
     const withoutValue = (pair: KeyValue): KeyValue => {
       return { ...pair, value: "", lease: sortBy === "value" ? pair.lease : 0n };
     };

@@ -32,7 +32,7 @@ export function byKey(a: KeyValue, b: KeyValue): number {
   return a.key < b.key ? -1 : 1;
 }
 
-/** Returns a text that differs if any field does. */
+/** Formats a key-value pair with all of its fields, so that pairs can be compared as text. */
 export function describeKeyValue(pair: KeyValue | null): string {
   if (pair === null) return "nothing";
   const { key, value, createRevision, modRevision, version, lease } = pair;

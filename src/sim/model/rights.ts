@@ -6,7 +6,7 @@ import { contains, overlap, type KeyHistory } from "./key-history.ts";
 import type { ModelSnapshot } from "./store-model.ts";
 import type { ModelUsers } from "./users.ts";
 
-/** Short enough that tokens expire during a run. */
+/** The lifetime of auth tokens, short enough that some expire during a simulation. */
 export const TOKEN_LIFETIME_MS = 3000;
 
 export type AuthVerdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
@@ -23,7 +23,7 @@ type Access = "read" | "write";
 /** A right that a call needs besides a login. Root has them all. */
 export type Right =
   | { readonly kind: Access | "readPart"; readonly range: KeyRange }
-  /** Access to the keys of a lease. null: of all leases. */
+  /** Permission to access the keys attached to `lease`, or to any lease if it is null. */
   | { readonly kind: "lease"; readonly access: Access; readonly lease: LeaseId | null }
   | { readonly kind: "user" | "role"; readonly name: string };
 

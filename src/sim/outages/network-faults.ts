@@ -93,7 +93,7 @@ function breakDns(context: NetworkFaultContext, fault: NameFault): void {
   for (const { host } of pickMembers(context)) context.site.network.addresses.faults.set(host, fault);
 }
 
-/** Gives machines other addresses, under their running members or with a reboot. Their names keep the former addresses. */
+/** Gives machines new IP addresses, with or without a reboot. DNS keeps returning their old addresses. */
 async function move(context: NetworkFaultContext, ips: ReadonlyMap<SimMachine, string>): Promise<void> {
   const { network, environment } = context.site;
   context.hasMoves = true;

@@ -1,15 +1,15 @@
 import type { LiveCluster } from "./live-cluster.ts";
 import type { Recording } from "./recording.ts";
 
-/** A step that spans many ticks is played faster, so that it takes no longer than this. */
+/** The longest real time that animating a single step may take. Longer steps are sped up. */
 const MAX_STEP_SECONDS = 3;
 
-/** A position in a recording, and how it moves. At the end of a live cluster's recording, the cluster runs on. */
+/** Plays, pauses and seeks in a recording. With a live cluster, playing past the end runs the cluster to extend the recording. */
 export class Player {
   readonly recording: Recording;
   readonly #live: LiveCluster | null;
   #at = 0;
-  /** Where the position moves to, and how fast; null while paused. */
+  /** The recording time at which playback stops, and its speed in virtual milliseconds per second; null while paused. */
   #motion: { readonly until: number; readonly pace: number } | null = null;
   speed = 1;
 
@@ -52,7 +52,7 @@ export class Player {
     this.#at = this.recording.end;
   }
 
-  /** Starts to move to the next stop. */
+  /** Plays until the next recorded event or message arrival, and pauses there. */
   step(): void {
     this.finishStep();
     const { recording } = this;

@@ -8,7 +8,7 @@ import type { Recording } from "./recording.ts";
 
 const COMMAND_MS = 16;
 const TICK_MS = 1;
-/** Lets new messages leave their server before a step ends. */
+/** The virtual time added after each script line, so that newly sent messages are visibly in flight when playback pauses. */
 const AFTER_LINE_MS = 8;
 /** The number of comment lines to skip at the top of a scenario: its title, and the rules that it covers. */
 const HEADER_LINES = 2;
@@ -64,7 +64,7 @@ class ScenarioRecorder extends ClusterRecorder implements ScenarioObserver {
     this.endMessage(message, isLost);
   }
 
-  /** Ends a step, and returns its time. */
+  /** Marks the end of a script line as a point where single-stepping pauses, and returns its time. */
   endLine(): number {
     this.#advanceTime(AFTER_LINE_MS);
     this.addStop();

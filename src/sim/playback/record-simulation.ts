@@ -10,7 +10,7 @@ import { messageKindOf, PlaybackRecorder, stateOf, topicOf } from "./recorder.ts
 import type { SimulationRecording } from "./recording.ts";
 
 const PACE = 20;
-/** How long a message is shown that was lost at once, or had been held back. */
+/** The flight time to display for a message without a known latency, because it was dropped at once or delayed by a partition. */
 const SHORT_FLIGHT_US = 2000;
 const MAX_ENTRY_CHARACTERS = 40;
 

@@ -7,7 +7,7 @@ import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { Role } from "../../engine/raft/role.ts";
 
 export interface Recording {
-  /** The virtual milliseconds per second at which the eye can follow a message. */
+  /** The normal playback speed, in virtual milliseconds per real second. It is slow enough to follow a message by eye. */
   readonly pace: number;
   start: number;
   end: number;
@@ -17,11 +17,11 @@ export interface Recording {
   readonly entries: RecordedEntry[];
   messages: RecordedMessage[];
   readonly events: Timed<RecordedEvent>[];
-  /** The times at which a step ends, in ascending order. */
+  /** The times at which single-stepping pauses, in ascending order. */
   stops: number[];
 }
 
-/** Lists of timed values are ordered by time. */
+/** A value with its virtual time in milliseconds. Lists of these are sorted by time. */
 export interface Timed<T> {
   readonly at: number;
   readonly value: T;

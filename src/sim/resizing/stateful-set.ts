@@ -11,7 +11,10 @@ import { SimPlatform } from "./sim-platform.ts";
 
 const GRACE_MS = 30_000;
 const BOOTSTRAP_MEMBERS = 3;
-/** More exits in a round count as a crash loop. A pod may exit for outdated files, its removal, and a replaced cluster. */
+/**
+ * A pod that exits more often than this before the cluster settles is in a crash loop. It may legitimately exit for
+ * outdated files, for its removal, and for a replaced cluster.
+ */
 const MAX_EXITS = 3;
 
 const PEERS: PeerList = {

@@ -82,7 +82,8 @@ export class ManualDisk {
     const steps = this.#pending.flatMap((group) => this.#stepsOf(group));
     for (const step of steps.slice(0, random?.int(0, steps.length) ?? 0)) step();
     this.#pending = [];
-    // The next start finishes an install that was interrupted between its two steps.
+    // If the crash came between saving a received snapshot and resetting the log, reset the log now, as a real start
+    // would.
     if (!this.#logReachesSnapshot) this.#reset(this.snapshot);
   }
 

@@ -73,7 +73,7 @@ export class ManualServer {
   #raft: Raft;
   #requests = new Map<RpcId, Request>();
   #nextRpc = 1;
-  /** Pending reads, and the entry that each must see at least. */
+  /** Maps each pending read to the lowest read index that would not be stale. */
   #reads = new Map<ReadId, LogIndex>();
   #nextRead = 1;
 
@@ -173,7 +173,7 @@ export class ManualServer {
     });
   }
 
-  /** Completes a snapshot of the state at `index`, by default the current one, and discards entries up to `through`. */
+  /** Takes a snapshot at `index`, by default the applied index, and discards the log entries up to `through`. */
   compact(through: LogIndex, index: LogIndex = this.appliedIndex): boolean {
     // The core rejects a snapshot at a discarded entry without looking at its term.
     const term = this.termAt(index) ?? 1;

@@ -42,7 +42,10 @@ class ElectionClocks {
   readonly #elapsed: number[];
   /** The timeouts of the running timers. */
   readonly #activeTimeouts: number[] = [];
-  /** The server that resets its timer next. null while the servers are created, in the order of their ids. */
+  /**
+   * The server whose Raft core is running, and so whose election timer `draw` resets. It is null during setup, when the
+   * servers draw in id order.
+   */
   acting: MemberId | null = null;
   #created = 0;
 

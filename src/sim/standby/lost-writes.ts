@@ -61,7 +61,10 @@ export async function loseWrites(pair: SitePair, loss: WriteLossFault): Promise<
   pair.hasDiverged = true;
 }
 
-/** Disguises the rollback: repeated compactions remove the standby's revision at the source, and raise its log index. */
+/**
+ * Makes the rollback harder to detect. Repeated compactions at the source remove the revision that the standby would
+ * compare, and raise the source's log index.
+ */
 async function hideLoss({ source, workload }: SitePair): Promise<void> {
   source.record("compacts the new history");
   for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();

@@ -9,7 +9,7 @@ import type { StandbyChecker } from "./standby-checker.ts";
 
 const SNAPSHOTS_AT_ONCE = 4;
 const SNAPSHOT_EVERY_MS = 5000;
-/** The minimum cost, in bytes, of each revision that a watch must catch up on. */
+/** The fewest bytes that one missed revision counts against an agent's limit on its watch backlog. */
 const REVISION_BYTES = 512;
 const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
 
@@ -22,9 +22,9 @@ export class SourceMeter {
   /** Each agent's limit on its watch backlog in bytes, keyed by its clock. One-off commands have no limit. */
   readonly agents: WeakMap<object, number> = new WeakMap();
   readonly #source: Site;
-  /** The last watch of each process. */
+  /** The latest Watch call of each `raftkv follow` process, keyed by the process's clock. */
   readonly #watches = new WeakMap<object, ArrivedCall>();
-  /** The revision of the member at the first call of each connection. */
+  /** For each connection, the source member's revision when the connection's first call arrived. */
   readonly #revisions = new WeakMap<object, number>();
 
   constructor(source: Site, witness: StandbyChecker) {

@@ -31,9 +31,9 @@ export class StandbyChecker {
   opening: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
   /** Keys that the source may have lost. The standby must keep them until the operator passes --reload. */
   onlyCopies: readonly string[] = [];
-  /** Whether the operator has agreed to lose the last writes. */
+  /** Whether the operator has agreed, with --source-is-lost, to lose the writes that the standby has not copied yet. */
   acceptsLoss = false;
-  /** The changes that the present history of the source has acknowledged, with their times of day. */
+  /** The revision and wall-clock time of each write that the source has acknowledged since it last lost data. */
   acknowledged: { readonly timeMs: number; readonly revision: number }[] = [];
   readonly #source: Site;
   readonly #standby: Site;
@@ -43,7 +43,10 @@ export class StandbyChecker {
   readonly #fencedStates = new Set<string>();
   /** Each lease that the source has had, with its TTL. */
   readonly #leases = new Set<string>();
-  /** The source's first auth revision for each state of its keys. `#usersUntil` has the last one for each state of its users. */
+  /**
+   * Maps each state of the source's keys to the first auth revision at which it was seen. The next map holds the last
+   * auth revision of each state of its users. Together they reveal a standby whose users are older than its keys.
+   */
   readonly #keysSince = new Map<string, number>();
   readonly #usersUntil = new Map<string, number>();
   /** The highest revision that the source has ever had, including rolled-back ones. */

@@ -29,7 +29,8 @@ export class StandbyRounds {
     const { random, settings, faults, fail } = source.environment;
     const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.create(), standby.create()]);
-    // After a missed compaction, only a key that has survived shows that the history is the same.
+    // Write a key that is never deleted. If the source compacts past the standby's revision, only such a key lets the
+    // agent verify that both have the same history.
     await source.requireEventually("the source has a key", () => workload.putPermanentKey());
     await workload.write();
     workload.probe().catch(fail);
@@ -83,7 +84,8 @@ export class StandbyRounds {
       const { standby } = this.#pair;
       if (standby.machines.length === 1) return;
       await this.#reloadUntil((machine) => this.#hasStaged(machine));
-      // Take snapshots, so that the rejoining member must receive the half-loaded data through one.
+      // Take snapshots, so that the rejoining member receives the unfinished bulk copy in a snapshot instead of through
+      // the log.
       await Promise.all(
         standby.machines.map(({ address }) => {
           const client = new RpcClient("KeyValueStore", address, standby.authenticator.asServer);
@@ -136,7 +138,10 @@ export class StandbyRounds {
     return (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
-  /** Zeroes the first chunk of a reload in progress. Returns false if that chunk is not in a value file yet. */
+  /**
+   * Zeroes the first stored chunk of a bulk copy (--reload) in progress. Returns false if that chunk is not in a value
+   * file yet.
+   */
   #damageStagedPart(machine: SimMachine): boolean {
     const part = machine.isServing && this.#pair.witness.states.get(machine)?.store.staged.read(0);
     if (!part) return false;

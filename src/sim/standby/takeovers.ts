@@ -31,7 +31,10 @@ export class Takeovers {
   #running: FollowProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
   #mayStopSource = false;
-  /** Whether the operator confirms that the source has stopped, which skips the takeover's long wait. */
+  /**
+   * Whether the operator confirms that the source has stopped for good. Otherwise the takeover waits to see whether the
+   * source restarts.
+   */
   #confirmsStop = true;
   /** The text of the last plan that --source-is-lost printed. It states which writes are kept. */
   #lostSourcePlan = "";
@@ -93,7 +96,7 @@ export class Takeovers {
     );
   }
 
-  /** Stops the source before any fence, when the standby is behind. */
+  /** Stops the source before it is fenced, while the standby still lacks a write. The takeover must refuse to proceed. */
   async #stopTooEarly(): Promise<void> {
     const { source, workload } = this.#pair;
     await this.#pair.endAgents();
@@ -125,7 +128,8 @@ export class Takeovers {
       setFence(await connectSource(parts.source, parts.clock), fenceIdOf(standby.clusterId), false),
     );
     const liftedMs = trueTimeMs(source.environment.timeline);
-    // A takeover that has just begun raises the fence again.
+    // `sealedMs` is when the standby last matched the fenced source. It must be cleared, or be renewed by a takeover
+    // that has fenced the source again.
     const isNoticed = (): boolean =>
       witness.notes?.sealedMs === 0 || (witness.notes?.sealedMs ?? 0) > liftedMs;
     check("Takeover is safe", await source.until(isNoticed, NOTICE_MS), () => {
@@ -135,7 +139,10 @@ export class Takeovers {
     await source.sleep(1000);
   }
 
-  /** Lifts the fence, writes and stops the source, all while no command can reach it. The standby must stay closed. */
+  /**
+   * Lifts the fence, writes to the source and stops it, all while `raftkv follow` cannot reach it. The standby lacks
+   * that write, so it must not start accepting writes.
+   */
   async #liftFenceUnobserved(): Promise<void> {
     const { source, standby, workload } = this.#pair;
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
@@ -174,7 +181,10 @@ export class Takeovers {
     for (const machine of source.machines) await source.adoptClusterOf(machine);
   }
 
-  /** Starts the source after the takeover. No command may lift its fence, bring its data back, or overlook it. */
+  /**
+   * Restarts the old source after the takeover. An abort, a reload and a second takeover must all fail, and the source
+   * must still refuse writes.
+   */
   async #returnSource(): Promise<void> {
     const { workload } = this.#pair;
     await this.#startSource();
@@ -193,7 +203,7 @@ export class Takeovers {
     await this.#begin();
     await this.#runTakeoverUntil("the source may be stopped", () => this.#mayStopSource);
     if (this.#drawFault("sourceRestarted")) await this.#restartSource();
-    // The operator may take a member that is only cut off for stopped.
+    // The operator may wrongly confirm that the source has stopped, while one of its members is only partitioned away.
     this.#confirmsStop = random.chance(0.9);
     const hidden = this.#drawFault("stopOnlySeeming", RECOVERABLE_FAULT_CHANCE)
       ? random.pick(source.machines)
@@ -213,7 +223,8 @@ export class Takeovers {
     await this.#runTakeoverUntil("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.cutOff.clear();
-    // A takeover waits for restarts before it refuses a source that was out of sight. The next one waits again.
+    // Give the first takeover a timeout of its own. It waits for possible restarts and then refuses, because a source
+    // member was unreachable; the next takeover waits as long again.
     const first = this.#running;
     if (hidden !== null && !this.#confirmsStop)
       await this.#runTakeoverUntil("the takeover ends", () => witness.isOpen || this.#running !== first);

@@ -63,12 +63,12 @@ export class StandbyWorkload {
     return isDone;
   }
 
-  /** Adds a user, which makes no revision. A fence does not prevent it. */
+  /** Adds a user at the source. That creates no revision, and succeeds even while the source is fenced. */
   addUser(): Promise<boolean> {
     return this.#send(request("Auth/UserAdd", [1, `late${(this.#serial += 1)}`], nestedField(3, [1, 1])));
   }
 
-  /** Grants a lease without keys, which no watch shows. */
+  /** Grants a lease without keys at the source. It causes no event, so the standby's agent cannot learn of it by watching. */
   addLease(): Promise<boolean> {
     return this.#send(leaseGrantRequest(BigInt(100 + (this.#serial += 1)), 600));
   }

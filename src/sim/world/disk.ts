@@ -195,7 +195,10 @@ function isNeeded(name: string): boolean {
   return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
 }
 
-/** A larger append takes time, as in os-file-system.ts. The limit is lower here, because simulated values are small. */
+/**
+ * Appends up to this size complete immediately, and larger ones asynchronously, as in os-file-system.ts. The limit is
+ * lower here because simulated values are small.
+ */
 const MAX_DIRECT_BYTES = 512;
 
 type Delay = <T>(operation: () => Promise<T>) => Promise<T>;

@@ -111,7 +111,7 @@ export class FileRecovery {
     });
   }
 
-  /** Kills the process that recovers, if there is one. */
+  /** Kills the running join or repair, if any, and resolves its promise to `hasFiles`. */
   end(hasFiles: boolean = false): void {
     if (this.#attempt === null) return;
     const { clock, resolve } = this.#attempt;

@@ -97,7 +97,10 @@ export class MemoryFile {
     return copy;
   }
 
-  /** Loses power. `path` is the name of the file for `keep`. */
+  /**
+   * Simulates a power loss for this file. `keep` decides which unsynced changes survive, and receives `path` to
+   * identify the file.
+   */
   crash(path: string, keep: SurvivesCrash): void {
     if (!this.isDirty) return;
     const bytes = withCapacity(this.#durable.slice(0, this.#durableSize), this.#size);
@@ -186,7 +189,7 @@ export class MemoryDirectory {
     return copy;
   }
 
-  /** Loses power, together with everything in the directory. */
+  /** Simulates a power loss for this directory and everything below it. `keep` decides which unsynced changes survive. */
   crash(path: string, keep: SurvivesCrash): void {
     const names = new Set([...this.#durable.keys(), ...this.#cached.keys()]);
     for (const name of [...names].toSorted()) {

@@ -46,14 +46,14 @@ export type FaultPlan = (operation: FileOperation) => Fault | null;
 export class MemoryDisk {
   readonly #root: MemoryDirectory;
   readonly #mounts = new Set<MemoryFileSystem>();
-  /** By path: the running mount that holds the lock. */
+  /** Maps the path of each locked file to the file system of the process that holds the lock. */
   readonly #locks = new Map<string, MemoryFileSystem>();
   /** The disk's size. It can be changed at any time, even to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
   copiesOnWrite = false;
   /** How often the power was lost. */
   boots = 0;
-  /** Whether overwriting padding needs a free byte. */
+  /** Whether overwriting existing bytes, such as the log's preallocated padding, fails on a full disk. */
   overwritesNeedSpace = false;
   /** Called when an operation is refused because the disk is full. */
   onFull: () => void = () => {};

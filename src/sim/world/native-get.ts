@@ -5,7 +5,10 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPC } from "../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../api/calls/pipeline.ts";
 
-/** Returns the Get of raft.proto, which has its own check of rights. Its refusals become statuses, as the simulated clients expect. */
+/**
+ * Returns the handler of raft.proto's Get, which does its own authorization. Errors in its reply are turned into gRPC
+ * statuses, as the simulated clients expect.
+ */
 export function nativeGet(
   parts: Pick<ServiceContext, "node" | "rights" | "clock">,
   queue: TurnQueue,

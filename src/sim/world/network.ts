@@ -17,7 +17,7 @@ const CHUNK_TIMEOUT_MS = 500;
 /** The receiver reads, checks and installs the whole snapshot before it replies to the last chunk. */
 const LAST_CHUNK_TIMEOUT_MS = 2000;
 
-/** How long after the repair of a link the messages arrive that were held back. */
+/** The longest delay between the end of a partition and the delivery of the messages that it delayed. */
 const LATE_MAX_US = 1_000_000;
 
 /** A running server, as the network sees it. */
@@ -44,9 +44,9 @@ export class SimNetwork {
   readonly #busyUntilUs = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
   readonly #linkNames: string[][] = [];
-  /** Messages that wait at a cut link. */
+  /** The deliveries of messages that a partition has delayed. `heal` schedules them. */
   #heldMessages: (() => void)[] = [];
-  /** Messages that were held back and have not arrived yet. */
+  /** The number of messages that a partition has delayed and that have not arrived yet. */
   #lateMessageCount = 0;
   settings: NetworkSettings;
   readonly held: HeldConnections;
@@ -122,7 +122,7 @@ export class SimNetwork {
     for (const arrive of held) timeline.schedule(random.int(1, LATE_MAX_US), arrive);
   }
 
-  /** Whether messages that were held back have yet to arrive. */
+  /** Whether any message that a partition has delayed has yet to arrive. */
   get hasLateMessages(): boolean {
     return this.#lateMessageCount > 0;
   }
@@ -142,7 +142,8 @@ export class SimNetwork {
         const peer = memberOf(peers, to);
         if (peer === null || !isReachable(peer)) return process.input(0, () => settle(null));
         const transferUs = this.#reserveBandwidth(from, to, request);
-        // The deadline measures silence, so it begins when the last byte has left.
+        // Start the request's timeout only after its last byte is sent, because the real transport times out only on a
+        // lack of progress.
         if (transferUs === 0) this.#call(from, process, to, request, settle);
         else process.input(transferUs, () => this.#call(from, process, to, request, settle));
       },
@@ -157,7 +158,10 @@ export class SimNetwork {
     };
   }
 
-  /** Returns how long the link needs for the entries of a request, and for those before them. */
+  /**
+   * Queues a request on a throttled link, and returns the microseconds until its entries are sent. Returns 0 if it is
+   * not throttled.
+   */
   #reserveBandwidth(from: MemberId, to: MemberId, request: PeerRequest): number {
     const bytesPerSecond = this.#bandwidths.get(from);
     if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)

@@ -27,7 +27,7 @@ export const LIMITS: NodeLimits = {
   maxPendingRpcs: 1000,
 };
 
-/** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
+/** Returns the engine options of a simulated server, derived from the run's settings. */
 export function nodeOptions(
   id: MemberId,
   { settings, random, timeline, config }: SimEnvironment & Pick<EngineParts, "config">,

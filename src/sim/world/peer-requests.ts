@@ -36,7 +36,7 @@ export class PeerRequests {
     return false;
   }
 
-  /** Returns how many entries and votes other servers have asked it to store before `untilUs`, and got no answer. */
+  /** Returns the number of AppendEntries and RequestVote requests that arrived before `untilUs` and are still unanswered. */
   pendingWrites(untilUs: number): number {
     let count = 0;
     for (const [{ kind }, sinceUs] of this.#requests) {
@@ -51,13 +51,13 @@ export class PeerRequests {
     const { checks } = this.#parts;
     const before = request.kind === "timeoutNow" ? node.status() : null;
     const answered = node.handleRequest(request);
-    // If a check below throws, an unhandled refusal would end the whole campaign.
+    // Mark the promise as handled. If a check below throws, its unhandled rejection would crash the worker process.
     answered.catch(() => {});
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.askedToTakeOver(request, before, after);
-    // A leader's term need not be adopted yet: the Raft core gets its messages only after the member has accepted its
-    // history.
+    // The member need not adopt a leader's term yet if it has not verified that leader's lineage. Until then, the
+    // leader's messages do not reach the Raft core.
     const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
     // A member that learns from the request that its files are outdated exits without adopting the term.

@@ -42,7 +42,7 @@ export class SimProcess implements Clock {
     this.#blockedUntilUs = this.#timeline.nowUs + this.#blockedUs + durationUs;
   }
 
-  /** How far the process is ahead of the timeline. */
+  /** The virtual time that remains until the process's blocking operation ends. */
   get #blockedUs(): number {
     return Math.max(0, this.#blockedUntilUs - this.#timeline.nowUs);
   }

@@ -88,8 +88,8 @@ export class SimServer implements PeerEndpoint {
   /** The files were damaged since the server last started, so it may end, and refuse to start. */
   isDamaged = false;
   /**
-   * The unit size of the disk reserve that the server keeps from its next start on. If null, a full disk stops writes
-   * at once.
+   * The unit in which the server's emergency reserve of disk space is sized, from its next start on. If null, it has no
+   * reserve, and a full disk stops writes at once.
    */
   reserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
@@ -297,7 +297,7 @@ export class SimServer implements PeerEndpoint {
     this.#record(event.kind, event);
     countEvent(this, event, this.#parts);
     if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayBeLost = true;
-    // A follower reports this only of a leader that breaks Raft's rules.
+    // A follower emits "refused" only if its leader has broken Raft's rules, so the event is a violation.
     if (event.kind === "refused") {
       const what = `server ${this.id} refuses the leader of term ${event.term}: ${event.why}`;
       this.#parts.fail(new Violation("Server invariants", what));

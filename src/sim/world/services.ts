@@ -32,7 +32,10 @@ const SLICE_BYTES = [100, 100, 3000] as const;
 
 /** How long a busy server takes until its next turn, at most. */
 const MAX_BUSY_US = 2000;
-/** The longest simulated duration of a task. It exceeds a turn's time budget, so such a task ends the turn. */
+/**
+ * The longest simulated duration of a task. It exceeds the time that `TurnQueue` may run before yielding, so some tasks
+ * force a yield.
+ */
 const MAX_TASK_MS = 10;
 
 /** The interval of watch progress notifications, short enough that most simulated connections get one. */
@@ -46,7 +49,10 @@ const PLAIN_HASHER: PasswordHasher = {
 
 const ADDRESSES = new Addresses(defaultConfig(), []);
 
-/** Work takes no virtual time, so a plain queue would finish every long read in one turn. This clock advances whenever it is read. */
+/**
+ * A clock that advances whenever it is read, to simulate CPU time. Work otherwise takes no virtual time, so the task
+ * queue would finish every long read without yielding.
+ */
 class BusyClock implements TurnClock {
   /** If set, each turn takes this long and runs a single task. If null, durations are random. */
   turnUs: number | null = null;
@@ -138,7 +144,7 @@ export function startServices(
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   });
   if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
-  // No reports about rates travel between the members, so each allows the whole rate.
+  // Simulated members do not exchange their usage of rate limits, so each admits the full configured rate by itself.
   const rates = new Rates({ id, clock, tally: etcd.limitTally, tell: () => {} });
   const follow = (): void => rates.setLimits(machine.clusterInfo.limits);
   follow();

@@ -3,7 +3,7 @@ import type { Entry, LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 
-/** A configuration and the index of its entry; 0: servers were created with it. */
+/** A configuration and the index of its log entry. The index is 0 for the bootstrap configuration. */
 export interface IndexedConfiguration {
   readonly index: LogIndex;
   readonly configuration: Configuration;
@@ -17,10 +17,10 @@ interface ServerView {
   readonly initial: IndexedConfiguration;
   /** The log's configuration entries, by ascending index. Those before `firstLogIndex` are ignored. */
   changes: IndexedConfiguration[];
-  /** The last entry that was read. */
+  /** The position of the last log entry that `scan` has read. */
   scanned: SnapshotPosition;
   firstLogIndex: LogIndex;
-  /** The result of `latestOf`, which is needed after every event of a leader; null after a scan. */
+  /** Caches the result of `latestOf`, which is needed after every event of a leader. `scan` resets it to null. */
   latest: IndexedConfiguration | null;
 }
 

@@ -49,14 +49,14 @@ export class ElectionSafety {
     this.#caughtUp.delete(id);
   }
 
-  /** Server `id` joins with new files. Everything up to `committed` was committed before. */
+  /** Records that server `id` joins with new files. `committed` is the cluster's commit index at that time. */
   joined(id: MemberId, committed: LogIndex): void {
     this.#committedAtJoin.set(id, committed);
   }
 
   /**
-   * Server `id` gets new files. Its candidacies in terms that no other server knows are over, since no vote for them can
-   * reach the process any more. So it may vote for another candidate there.
+   * Forgets the votes that server `id` cast for itself in terms above the term of its new files. No other server knows
+   * those terms, and the campaigns ended with the process, so it may vote in them again.
    */
   replaced(id: MemberId, { currentTerm }: HardState): void {
     for (const [vote, candidate] of this.#votes) {
@@ -104,7 +104,10 @@ export class ElectionSafety {
     if (!preVote) this.#checkVote(id, term, candidate);
   }
 
-  /** A pre-vote promises nothing, so a server that has caught up may give it before that is durable. */
+  /**
+   * Checks that an abstaining server does not vote. A pre-vote promises nothing, so a server that has caught up may
+   * grant one before the end of its abstention is durable.
+   */
   #checkMayVote(id: MemberId, preVote: boolean): void {
     const mayVote = !this.abstains(id) || (preVote && this.#caughtUp.has(id));
     check("No vote before catching up", mayVote, () => {

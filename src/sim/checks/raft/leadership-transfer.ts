@@ -24,7 +24,7 @@ export class LeadershipTransfer {
     });
   }
 
-  /** A server has handled the request to take over. It may do so only for the leader of its own term. */
+  /** Checks that a TimeoutNow starts an election only if it comes from the leader of the server's current term. */
   askedToTakeOver({ term }: TimeoutNow, before: RaftStatus, after: RaftStatus): void {
     const isNewCandidate = after.role === "candidate" && before.role !== "candidate";
     check("Leadership transfer", !isNewCandidate || term === before.currentTerm, () => {

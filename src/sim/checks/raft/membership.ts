@@ -23,7 +23,7 @@ export class MembershipRules {
     this.#timeouts = timeouts;
   }
 
-  /** `before` is undefined after a start. */
+  /** Checks the membership rules after a server's status has changed. `before` is undefined if the server has just started. */
   stepped(before: RaftStatus | undefined, status: RaftStatus): void {
     this.#checkConfiguration(status);
     this.#checkCandidate(status);

@@ -45,7 +45,7 @@ export function stateViolations(
   return violations;
 }
 
-/** `before` and `after` belong to one server without a restart in between. */
+/** Returns the invariants that a status change violates. The server must not have restarted between `before` and `after`. */
 export function stepViolations(before: RaftStatus, after: RaftStatus): readonly string[] {
   const sameTerm = before.currentTerm === after.currentTerm;
   const violations: string[] = [];

@@ -39,8 +39,8 @@ export class ReadConfirmations {
   }
 
   /**
-   * A server answers a ReadIndex request. `sentBefore` is `sent` when the request arrived. `hasLed`: the server led then, or
-   * leads now.
+   * Checks that a majority confirmed the server's leadership before it answered a ReadIndex request. `sentBefore` is
+   * the value of `sent` when the request arrived. `hasLed` is true if the server was leader then, or is now.
    */
   checkConfirmation(
     { id, configuration, currentTerm }: RaftStatus,

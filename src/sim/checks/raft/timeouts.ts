@@ -23,7 +23,7 @@ export interface TimedServer {
   readonly receivesSnapshot: boolean;
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
   pendingClients(untilUs: number): number;
-  /** Returns how many entries and votes other servers have asked it to store before `untilUs`, and got no answer. */
+  /** Returns the number of unanswered peer requests from before `untilUs` that need a disk write, for entries or a vote. */
   pendingWrites(untilUs: number): number;
 }
 

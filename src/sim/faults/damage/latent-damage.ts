@@ -15,7 +15,8 @@ export function awaitLatentDamage(healed: HealedCluster): void {
     if (!server.isDamaged) continue;
     const endUs = timeline.nowUs + SCRUB_US + healed.catchUpUs;
     const isUnaware = (): boolean => state.kind === "running" && server.state === state;
-    // A removed server may know only members that are gone, so it can do no more than find the damage.
+    // A removed server may have no peers left to fetch intact values from. It only has to detect the damage, not repair
+    // it.
     const isStranded = (): boolean =>
       state.kind === "running" &&
       state.machine.store.segments.damaged.missing.size > 0 &&

@@ -8,7 +8,7 @@ import type { SimServer } from "../../world/server.ts";
 import { runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
 
-/** Time for a few attempts of each damaged server. */
+/** The time allowed for all rebuilds. It covers a few attempts by each damaged server. */
 const REBUILD_US = 10_000_000;
 const ATTEMPT_US = 250_000;
 
@@ -31,7 +31,7 @@ export function damageMajority(healed: HealedCluster): void {
   const areLevel = (): boolean => victims.every(({ node }) => node?.status().durableIndex === lastLogIndex);
   if (healed.runUntil(REBUILD_US, areLevel)) {
     for (const victim of victims) victim.kill();
-    // Entries are damaged only after the last snapshot of all, so that each has an intact copy.
+    // Damage only entries after the newest snapshot of any victim, so that the other victims' logs hold an intact copy.
     const first =
       1 + Math.max(...victims.map((victim) => contentOf(victim).snapshot?.info.position.index ?? 0));
     const indexes = cluster.random.shuffle(

@@ -12,8 +12,9 @@ import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
 /** The size of the data in a snapshot, in chunks. */
 const SNAPSHOT_CHUNKS = 10;
 /**
- * How many snapshots a follower may need to catch up. More mean that it never will while clients write. One is in vain if
- * its transfer began while the follower was unreachable: the leader keeps no log for it then.
+ * The most snapshots that a follower may need to catch up. Needing more suggests that it never will while clients
+ * write. A snapshot is wasted if its transfer began while the follower was unreachable, because the leader then
+ * discards the entries that follow it.
  */
 const MAX_SNAPSHOTS = 3;
 /** The delay between two puts that must go into separate messages: a few turns of the event loop. */
@@ -131,8 +132,8 @@ export function leaveFollowerBehind(healed: HealedCluster): void {
   // Keep the partition until all messages in transit have been dropped.
   healed.run(settings.network.latencyMaxUs);
   network.heal();
-  // The follower must catch up while clients write, though not faster than a follower can store one entry after the other.
-  // Every other operation is a write, which a compaction of the history can follow.
+  // Slow the clients to the rate at which a follower can store entries one by one, so that it can catch up. Each
+  // operation costs about one entry: half are writes, and each write may trigger a compaction.
   for (const client of clients) client.resume(clients.length * healed.replicationUs);
   if (random.chance(FULL_FOLLOWER_CHANCE)) refuseSnapshot(healed, follower);
   const allowedUs = CONVERGENCE_US + healed.catchUpUs;

@@ -7,9 +7,9 @@ import type { HealedCluster } from "../healed-cluster.ts";
 const UNUSED_ROUTER_IDS = [1_000_001, 1_000_002] as const;
 
 /**
- * Two calls reach the leader in the wrong order, and are repeated after others have taken their place in the retry window.
- * They are repeated once more after a new call of their frontend, which changes its session.
- * The model in checks/applied-once.ts knows what must come of each.
+ * Checks that retried calls take effect only once after the servers have evicted their results. Two calls arrive out of
+ * order, and are retried after other calls have filled the retry window. They are retried again after a new call has
+ * changed their frontend's session. checks/applied-once.ts checks each result.
  */
 export function repeatForgottenCalls(healed: HealedCluster): void {
   const { leader, cluster } = healed;

@@ -17,7 +17,10 @@ const MAX_PUTS = 2000;
 const MAX_MEMBERS = 4;
 const PREFIX = "store ";
 
-/** Must be the last fault of a run, because it gives the servers a disk reserve that it does not remove. */
+/**
+ * Fills all disks with keys, and checks that deleting them frees space. Must be the last fault of a run, because it
+ * leaves the servers' emergency reserve of disk space enabled.
+ */
 export function fillWithStore(healed: HealedCluster): void {
   const { cluster } = healed;
   const { model } = cluster.checks.stateMachine;
@@ -55,8 +58,8 @@ export function fillWithStore(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.run(FAULT_US);
   }
-  // Only a majority must keep its reserve (rule I8). Free the other disks by hand: simulated servers do not wipe
-  // themselves.
+  // Only a majority must still have its emergency reserve of disk space. Free the other disks here, because simulated
+  // servers do not discard their own files to get space.
   const voters = votersOf(healed.configuration);
   const withFreeSpace = servers.filter(
     ({ id, node }) => voters.includes(id) && node?.status().diskFull === false,
@@ -71,7 +74,7 @@ export function fillWithStore(healed: HealedCluster): void {
   for (const { disk } of servers) disk.refill();
 
   const operation = { kind: "delete", range: keysWithPrefix(PREFIX), wantsFormer: false } as const;
-  // An outcome may be unknown: on a file system that copies on write, the disk is full for a moment.
+  // Retry each call: on a copy-on-write file system the disk can be full for a moment, which makes the outcome unknown.
   const repeat = (what: string, call: () => string | undefined): void => {
     const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;
     let outcome = call();
@@ -81,7 +84,8 @@ export function fillWithStore(healed: HealedCluster): void {
   repeat("a deletion", () => commit({ kind: "operation", operation }));
   repeat("a compaction", () => commit({ kind: "compact", revision: model.revision }));
   repeat("a put after the compaction", put);
-  // A minority may have used up its reserve, and simulated servers do not wipe themselves. So free all disks by hand.
+  // A minority may have used up its emergency reserve of disk space, and cannot recover from that in the simulator. So
+  // free all disks here.
   for (const { disk } of servers) disk.freeSpace();
   healed.converge("after the disks had room again");
 }

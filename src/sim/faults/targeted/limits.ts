@@ -1,4 +1,7 @@
-/** Clients reach the quota and then the rate of a prefix, through any member and while the leader fails (rules Q1 to Q3). */
+/**
+ * Clients exceed the quota and then the rate limit of a key prefix, through any member and while the leader fails
+ * (rules Q1 to Q3).
+ */
 import { LIMITS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent, RoutedCall } from "../../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
@@ -96,7 +99,8 @@ function raceForQuota(healed: HealedCluster): readonly Put[] {
   healed.run(random.int(0, RACE_US));
   if (picked !== null && fault === "leaderCutOff") healed.isolate(picked.leader.server);
   if (fault === "leaderKilled") picked?.leader.server.kill();
-  // With these entries the leader takes a snapshot, which the follower may get in place of the limit's entry.
+  // Write enough entries to trigger a snapshot, so that the isolated follower may learn of the quota from the snapshot
+  // instead of the log.
   for (const n of range(fault === "followerCutOff" ? Math.min(30, settings.snapshot.everyEntries) : 0))
     commit(healed, { kind: "put", key: "unlimited", value: `unlimited ${n}` });
   healed.run(FAULT_US);

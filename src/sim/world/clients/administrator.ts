@@ -11,7 +11,10 @@ import { ProtoFields, request } from "./etcd-messages.ts";
 import { checkedWrite } from "./checked-calls.ts";
 
 const MAX_PAUSE_US = 400_000;
-/** The probability that a round raises NOSPACE. It is low because the alarm blocks all other clients' puts. */
+/**
+ * The probability of raising the NOSPACE alarm after each auth change. It is low because the alarm blocks all other
+ * clients' puts.
+ */
 const ALARM_CHANCE = 0.1;
 /** A member id that no server has, so that this client's alarm is distinct from those of full disks. */
 const ALARMED_MEMBER = 1000;

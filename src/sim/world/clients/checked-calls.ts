@@ -52,7 +52,8 @@ export async function checkedRead(
     const { history, leases, compactedRevision } = model;
     if (answer instanceof GrpcError) {
       for (let revision = model.revision; revision >= first; revision--) {
-        // A transaction is refused for its first range that cannot be read, so each compaction can give another error.
+        // Try each compacted revision that the server may have had. A transaction fails at its first unreadable range,
+        // so each can give a different error.
         for (let compacted = compactedRevision; compacted >= compactedBefore; compacted--) {
           yield evaluate({ history, leases, revision, compactedRevision: compacted }, operation);
           if (compacted < Math.min(...leavesOf(operation).map(namedRevision))) break;

@@ -20,7 +20,7 @@ export type SimClientRequest =
   | { readonly kind: "etcd"; readonly request: SimEtcdRequest; readonly routed: RoutedCall | null };
 
 export type ClientAnswer =
-  /** `value` is what a get found. */
+  /** The call succeeded. `value` is the result of a get, and null for a put. */
   | { readonly kind: "done"; readonly value: string | null }
   /** A response of etcd's API; `response` is null if the state machine has refused the write. */
   | { readonly kind: "response"; readonly response: ProtoFields | null }

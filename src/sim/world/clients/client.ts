@@ -88,7 +88,10 @@ export class SimClient {
   #busy = false;
   #stopped = false;
   #thinkTimeUs: number;
-  /** Counts the calls of `resume`, so that an operation planned before a stop does not start after it. */
+  /**
+   * Counts the calls of `resume`. An operation that was scheduled before the latest one is dropped, so that the client
+   * never runs two at once.
+   */
   #resumeCount = 0;
 
   constructor(
@@ -326,8 +329,8 @@ export class SimClient {
   }
 
   /**
-   * When a write is sent again, an older one that has been answered since may arrive once more: the frontend had sent it twice,
-   * and a broken connection delivers the first copy only now.
+   * Sometimes redelivers an older, already answered write while `call` is retried. This simulates a frontend that sent
+   * the older write twice, and whose broken connection delivers the first copy only now.
    */
   #deliverLate(call: SimClientRequest): void {
     const { network, random } = this.#cluster;
@@ -369,7 +372,8 @@ export class SimClient {
   ): void {
     const { network, timeline, servers, checks, random, fail } = this.#cluster;
     if (call.kind === "etcd") {
-      // Every other frontend sends its ids as the TypeScript client does.
+      // Half of the simulated frontends send their deduplication ids in the TypeScript SDK's header format, to test
+      // both formats.
       const isOfClient = call.routed !== null && call.routed.routerId % 2 === 0;
       const options = {
         timeoutUs,

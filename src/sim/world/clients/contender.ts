@@ -63,7 +63,8 @@ async function campaign(client: DirectClient, lease: LeaseId): Promise<void> {
   if (response === null) return askForLeader(client);
   const [told] = response.messages(2);
   const key = checkOwnership(client, response, told?.bytes(2) ?? "", lease);
-  // The following calls succeed only if the server has told the right revision.
+  // Build the LeaderKey from the Campaign response. Proclaim and Resign then succeed only if the server returned the
+  // right revision.
   const leader = nestedField(
     1,
     [1, NAME],

@@ -32,7 +32,7 @@ export class DirectClient {
     return this.#calls === 0;
   }
 
-  /** Resolves to false when the client must not go on. */
+  /** Sleeps in virtual time. Resolves to false if the client has been stopped. */
   async sleep(durationUs: number): Promise<boolean> {
     await new Promise<void>((resolve) => this.cluster.timeline.schedule(durationUs, resolve));
     return !this.#isStopped;

@@ -47,9 +47,12 @@ export interface EtcdCallOptions {
   /** Whether the client sends nothing after its request. */
   readonly isUnary: boolean;
   readonly timeoutUs?: number;
-  /** The ids that a frontend has given the call. */
+  /** The ids by which servers recognise a retry of this call, as assigned by a frontend. */
   readonly routed?: RoutedCall | null;
-  /** If given, `routed` is sent as the ids of a client (net/wire/client-call.ts). */
+  /**
+   * If set, the ids in `routed` are sent with this revision in the SDK's header (net/wire/client-call.ts) instead of
+   * the frontend's.
+   */
   readonly sinceRevision?: number | null;
   /** Called as the server sends a response. Returns what the client does when that arrives. */
   readonly onSent: (response: ProtoFields, call: MemoryCall) => () => void;
@@ -130,12 +133,15 @@ const FAULT_STATUSES: ReadonlySet<number> = new Set([
   STATUS.dataLoss,
 ]);
 
-/** Returns the text of an error that depends on the request and the store; null for any other. */
+/**
+ * Returns the message of an error that the reference model can predict, or null for one that an injected fault may have
+ * caused.
+ */
 export function refusalOf({ status, message }: GrpcError): string | null {
   return FAULT_STATUSES.has(status) ? null : message.replace("etcdserver: ", "");
 }
 
-/** The server's end: what the services use of ServerCall. Memory is not limited here. */
+/** The server side of a simulated call. It implements the parts of `ServerCall` that the services use, without memory limits. */
 export class MemoryCall {
   readonly connection: object;
   readonly record: CallRecord = new CallRecord();
@@ -178,7 +184,10 @@ export class MemoryCall {
       timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
   }
 
-  /** Whether a watch may have lost its changes: to a snapshot from the leader, or to the limit of the history. */
+  /**
+   * Whether the server may have discarded events that a watch still needed, by installing a snapshot or by enforcing
+   * its history limit.
+   */
   get mayHaveLostHistory(): boolean {
     return this.#server.machine.setbacks > this.#setbacksBefore;
   }

@@ -33,7 +33,7 @@ export class SimFrontend {
     this.#process = this.#start();
   }
 
-  /** Returns the number of a new call. Calls from before a restart keep theirs. */
+  /** Assigns deduplication ids to a new call. The frontend may restart first, which changes its router id for new calls only. */
   numberCall(): NumberedCall {
     if (this.#random.chance(this.#restartChance)) this.#process = this.#start();
     const { routerId, ids } = this.#process;
@@ -49,7 +49,10 @@ export class SimFrontend {
     };
   }
 
-  /** Returns the oldest call that had no answer when `call` got its number, if it has been answered since; or null. */
+  /**
+   * Returns the frontend's oldest call that was still pending when `call` was first sent, if it has been answered
+   * since. Otherwise returns null.
+   */
   answeredSince(call: SimClientRequest): SimClientRequest | null {
     if (call.kind === "get") return null;
     const { routed } = call.kind === "put" ? call.command : call;

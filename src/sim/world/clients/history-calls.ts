@@ -17,7 +17,7 @@ import { RandomOperations } from "./random-operations.ts";
 
 const MAX_PAGES = 5;
 
-/** Returns the name under which the client calls now. */
+/** Returns the name of the user that the client is currently logged in as. */
 type UserOf = () => string;
 
 export async function queryHistoryOrSizes(

@@ -85,7 +85,7 @@ export class RandomOperations {
     ]);
   }
 
-  /** Returns a revision that can be read, or one just outside of those. */
+  /** Returns a random revision between the compacted and the current one, or sometimes one just outside that range. */
   revision(): Revision {
     const { compactedRevision, revision } = this.#model;
     const readable = this.#random.int(compactedRevision, revision);

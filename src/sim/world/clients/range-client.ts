@@ -17,7 +17,7 @@ export async function changeRanges(client: DirectClient): Promise<void> {
   };
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
     const compacts = random.chance(COMPACTION_CHANCE);
-    // The compaction makes the servers move the values that the scan reads.
+    // Pair a compaction with a slow scan, so that garbage collection relocates values while the scan reads them.
     const change = compacts
       ? () => checkedOperation(client, operations.scan(random.int(1, 4)))
       : () => writeSome(client, operations);

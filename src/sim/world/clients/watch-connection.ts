@@ -29,11 +29,14 @@ interface StreamWatch {
   mayBeCancelled: boolean;
   /** The events of the fragments so far. */
   readonly fragments: ReceivedWatchEvent[];
-  /** Whether the server has said that the watch has every change. */
+  /** Whether the server has reported that the watch is caught up. */
   wasInStep: boolean;
 }
 
-/** The server gives the first two watches the ids 0 and 1. The client chooses the others, which may overtake them. */
+/**
+ * The base of client-chosen watch ids. The server assigns 0 and 1 to the first two watches. Later requests may be
+ * reordered in transit, so they carry explicit ids.
+ */
 const FIRST_CHOSEN_ID = 100;
 
 export class WatchConnection {
@@ -42,7 +45,7 @@ export class WatchConnection {
   readonly #record: (what: string, detail: unknown) => void;
   /** The watches on this stream, by watch id. */
   readonly #watches = new Map<number, StreamWatch>();
-  /** How many of the requests so far the server must refuse. */
+  /** The number of deliberately invalid watch requests whose refusal has not arrived yet. */
   #refusals = 0;
 
   constructor(
@@ -69,7 +72,7 @@ export class WatchConnection {
     );
   }
 
-  /** How many events have arrived of revisions that are incomplete. */
+  /** The number of events received in fragments whose final fragment is still outstanding. */
   get fragmentedEvents(): number {
     return this.#watches.values().reduce((sum, { fragments }) => sum + fragments.length, 0);
   }
@@ -78,7 +81,7 @@ export class WatchConnection {
     this.call.send(this.#request(watch));
   }
 
-  /** Asks for a watch of an empty range, or else with the id of another one. */
+  /** Requests a watch that the server must refuse, because its range is empty or its id is already in use. */
   addInvalid(options: SimWatchOptions): void {
     if (!isEmptyRange(options.range) && this.#watches.get(1)?.state !== "created") return;
     this.#refusals += 1;

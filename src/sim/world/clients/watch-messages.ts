@@ -40,7 +40,7 @@ export interface WatchMessage {
   /** The compact revision if `kind` is "compacted", otherwise the header's revision. */
   readonly revision: Revision;
   readonly events: readonly ReceivedWatchEvent[];
-  /** The next message has more of these events. */
+  /** Whether this response is a fragment whose events continue in the next one. */
   readonly isFragment: boolean;
 }
 

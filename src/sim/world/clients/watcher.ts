@@ -25,7 +25,7 @@ export class SimWatcher {
   readonly #id: number;
   readonly #cluster: SimCluster;
   readonly #operations: RandomOperations;
-  /** Counts the connections. */
+  /** Increases with each connection, to select the servers in round-robin order. */
   #connections: number;
   /** If set, the client connects only to these servers and neither stalls nor replaces watches, so that it can catch up. */
   reliableServers: readonly SimServer[] | null = null;
@@ -49,7 +49,7 @@ export class SimWatcher {
     this.#connect();
   }
 
-  /** Whether the client has got everything so far. */
+  /** Whether every watch has received all events committed so far. */
   get isComplete(): boolean {
     return this.#watches.every(({ expected }) => expected?.isComplete ?? false);
   }
@@ -88,7 +88,10 @@ export class SimWatcher {
     timeline.schedule(lastsUs, () => this.#end(connection, 0));
   }
 
-  /** Closes the connection and reconnects. A client that must catch up waits while fragments arrive, or it would start over. */
+  /**
+   * Closes the connection and reconnects. A client that must catch up keeps the connection while fragments still
+   * arrive, because reconnecting would restart the fragmented response.
+   */
   #end(connection: WatchConnection, fragmentedBefore: number): void {
     const { fragmentedEvents } = connection;
     if (this.reliableServers !== null && fragmentedEvents > fragmentedBefore) {

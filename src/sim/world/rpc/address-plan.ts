@@ -7,7 +7,7 @@ import type { NameSource } from "../../../net/dialing/resolver.ts";
 
 export type NameFault = "silent" | "slow" | "unknown";
 
-/** The machine of the operator and the clients, which always gets the present addresses. */
+/** The host of the operator and the clients. Its DNS lookups never return stale addresses. */
 export const OPERATOR = "operator";
 
 const DOMAIN = ".test";
@@ -39,7 +39,7 @@ export class AddressPlan {
     return this.moved.has(ip) || ip.startsWith("ip") ? null : ip;
   }
 
-  /** Returns the lookups of a process on this machine. */
+  /** Returns the simulated DNS resolver for a process on the machine `asker`. */
   sourceFor(asker: string, clock: Clock): NameSource {
     return {
       isAddress: (host) => !host.endsWith(DOMAIN),

@@ -43,7 +43,7 @@ export class RpcNetwork {
   /** Called with the host of the caller, for each request and each response. */
   onMessage: (caller: string) => void = () => {};
   onCall: ((arrived: ArrivedCall) => void) | null = null;
-  /** By host: the hosts that it cannot reach, although others can. */
+  /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachable: Map<string, readonly string[]> = new Map();
   /** For each machine, when its firewall last lost its state. Packets of older connections are dropped. */
   readonly #forgottenAtUs = new Map<string, number>();

@@ -26,7 +26,10 @@ export interface UnaryRequest {
   readonly timeoutMs: number | null;
 }
 
-/** The server's end of a unary call without HTTP/2: what the guard and the handlers use of ServerCall. */
+/**
+ * The server side of a simulated unary call. It implements the parts of `ServerCall` that authentication and the
+ * handlers use.
+ */
 export class ServedCall {
   readonly connection: object;
   readonly remainingMs: number | null;

@@ -8,7 +8,7 @@ export class ServedStream extends ServedCall {
   onMessage: (message: Buffer) => void = () => {};
   onCancelled: (() => void) | null = null;
   readonly #queue: { readonly rest: Iterator<Uint8Array>; readonly release: LongMessage["release"] }[] = [];
-  /** The beginning of the next message. */
+  /** The bytes of a response message that is not complete yet. */
   #partial: Buffer = Buffer.alloc(0);
 
   override send(content: Content): void {

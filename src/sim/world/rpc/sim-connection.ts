@@ -109,7 +109,7 @@ export class SimConnection implements ClientConnection {
     this.#latencyUs = network.latencyUs();
   }
 
-  /** Makes the handshake. */
+  /** Simulates the connection handshake, and calls `done` with the failure or null. */
   open(timeoutMs: number, done: ConnectDone): this {
     const settle: ConnectDone = (failure) => {
       timer.cancel();
@@ -182,7 +182,7 @@ export class SimConnection implements ClientConnection {
     this.onClose();
   }
 
-  /** Runs at the server. Returns null for a unary call. */
+  /** Dispatches a request to the server's handler. Returns the response stream, or null for a unary call. */
   #serve(port: SimPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
     const reply = (action: () => void): void => {
       this.#network.onMessage(this.#owner.host);
@@ -230,7 +230,10 @@ export class SimConnection implements ClientConnection {
     });
   }
 
-  /** Returns whether a message passes now. */
+  /**
+   * Returns whether a message can be delivered now. The first dropped message starts the keepalive timeout that closes
+   * the connection.
+   */
   #tryTransmit(): boolean {
     if (this.#hasGap) return false;
     this.#hasGap = this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#madeAtUs);

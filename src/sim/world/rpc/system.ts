@@ -14,13 +14,16 @@ export const PORT = 2380;
 
 const GIB = 1024 ** 3;
 const FIRST_DAY_MS = 1_700_000_000_000;
-/** See `logFileBytes`: the size of the disk decides that of a log file. */
+/**
+ * Members derive the size of a log file from the disk's size (`logFileBytes`). Reporting a disk this many times the
+ * wanted file size makes them choose that size.
+ */
 const LOG_FILES_PER_DISK = 64;
 const MIN_LOG_FILE_BYTES = 2000;
 /** Log messages that are rate-limited by real time. They are dropped to keep the trace deterministic. */
 const THROTTLED = /^(?:call|server|connection) refused|slow/;
 
-/** All members and the operator have the secret of the cluster. */
+/** A stub for authentication with the cluster's shared secret, which all members and the operator pass. */
 export const SECRET: SecretProofs = { proofFor: () => "proof", isProven: (proof) => proof === "proof" };
 
 /** Returns the time of day of a correct clock. */
@@ -81,8 +84,8 @@ function simulatedSystem(
       totalBytes: LOG_FILES_PER_DISK * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // `directoryBytes` reports 1 GiB, because a member with a full disk would never discard a few kB to load a
-    // snapshot.
+    // `directoryBytes` reports 1 GiB so that a member with a full disk finds it worthwhile to discard its files and
+    // fetch a snapshot. It would not do so for their real size of a few kB.
     residentBytes: () => 0,
     anonymousBytes: () => 0,
     directoryBytes: async () => GIB,

@@ -18,7 +18,10 @@ const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
 /** The burst allowance of a rate limit, in seconds of its rate. */
 const BURST_ALLOWANCE_SECONDS = 0.2;
-/** Slack for refunds: an earlier call can return its tokens to a rate limiter until it times out. */
+/**
+ * Extra seconds of a rate limit's allowance that the checks tolerate. An earlier call can refund its tokens to the
+ * limiter until it times out, which admits more calls.
+ */
 const REFUNDED_SECONDS = 1;
 
 /** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
@@ -90,7 +93,10 @@ export async function listLimits(client: DirectClient): Promise<void> {
   }
 }
 
-/** Sends puts or gets to one member at once. They race for the quotas, and must not pass faster than a rate allows (rule Q3). */
+/**
+ * Sends concurrent puts or gets to one member. They race for the quotas, and must not be admitted faster than a rate
+ * limit allows (rule Q3).
+ */
 export async function burst(tenant: Tenant): Promise<void> {
   const { model, session } = tenant;
   const { random, timeline, settings } = tenant.cluster;
@@ -114,8 +120,8 @@ export async function burst(tenant: Tenant): Promise<void> {
   );
   const passed = operations.filter((_, n) => answers[n] instanceof ProtoFields);
   const points = model.pointsFrom(index);
-  // Skip if a call may have been uncharged: members do not charge calls that they expect to deny, and a clock jump can
-  // make an expired token valid again.
+  // Skip the check if a call may have bypassed the rate limit. Members take no tokens for calls that they expect to
+  // fail authorization, and a clock jump can make an expired auth token valid again.
   const isCharged = points.every(
     (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
   );
@@ -136,7 +142,10 @@ export async function burst(tenant: Tenant): Promise<void> {
   }
 }
 
-/** Checks a limit on read bytes: of two range reads, the second must wait until the rate covers the first (rule Q3). */
+/**
+ * Checks a rate limit on read bytes: a second range read must be delayed until the limit has made up for the size of
+ * the first response (rule Q3).
+ */
 export async function checkReadBytesLimit(root: DirectClient): Promise<void> {
   const { timeline, checks, settings } = root.cluster;
   const { model } = checks.stateMachine;

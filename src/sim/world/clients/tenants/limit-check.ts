@@ -32,7 +32,10 @@ export function usageAt({ history }: StoreModel, prefix: string, quota: Quota, r
 export class LimitCheck {
   readonly #cluster: SimCluster;
   readonly #model: StoreModel;
-  /** The leader's term and last index when it was first seen to know each limit. Earlier entries were admitted unchecked. */
+  /**
+   * For each limit, the leader's term and last log index when the leader was first seen to have applied it. Entries up
+   * to that index may have been proposed without a quota check.
+   */
   readonly #enforcedSince = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
 
   constructor(cluster: SimCluster) {
@@ -40,7 +43,10 @@ export class LimitCheck {
     this.#model = cluster.checks.stateMachine.model;
   }
 
-  /** Called before a call. Returns the check of its answer and of the entries that it has made. */
+  /**
+   * Records the quotas in force before a call. Returns a function that checks the call's response and log entries
+   * against the limits.
+   */
   begin(asked: SimEtcdRequest, call: TenantCall): (answer: unknown, own: readonly ModelEntry[]) => void {
     const model = this.#model;
     const leaders = this.#cluster.servers.flatMap(({ node }) =>

@@ -17,7 +17,10 @@ const OPTIONS = {
   mayBeSplit: false,
 };
 
-/** Watches a range for a while, or with null observes the election. The stream must end when its rights do, and not before. */
+/**
+ * Opens a watch on `watched` for a random time, or an election Observe stream if it is null. The server must end the
+ * stream when the user loses read permission, and not before.
+ */
 export function openStream(tenant: Tenant, watched: KeyRange | null): void {
   const { cluster, model, session } = tenant;
   const range = watched ?? keysWithPrefix("queue/");

@@ -23,7 +23,7 @@ export class TenantCall implements TokenCaller {
   readonly address: string;
   readonly token: string | null;
   readonly session: TenantSession | null;
-  /** What the called server had applied when the request arrived. */
+  /** The server's applied index when the request arrived. */
   appliedIndex = 0;
   readonly #cluster: SimCluster;
   readonly #sentUs: number;
@@ -46,7 +46,10 @@ export class TenantCall implements TokenCaller {
     this.appliedIndex = appliedIndex;
   }
 
-  /** Checks that the model gives the verdict `found` at one of the points. */
+  /**
+   * Checks that the server's authorization result `found` matches the model in at least one of `points`, the model's
+   * states during the call.
+   */
   checkAuthorization(
     what: string,
     found: AuthVerdict,

@@ -11,7 +11,7 @@ import { LimitCheck } from "./limit-check.ts";
 import { isCheckedLocally, requiredRights } from "./required-rights.ts";
 import { type TenantSession, TenantCall } from "./tenant-call.ts";
 
-/** Returns "allowed" for an error that is not about rights. */
+/** Classifies an error message as an authorization result. An error unrelated to authorization counts as "allowed". */
 export function verdictIn(error: string): AuthVerdict {
   if (/permission denied|no role of|needs the user root/.test(error)) return "permission denied";
   if (/user name is empty|needs a user/.test(error)) return "user name is empty";
