@@ -38,7 +38,7 @@ export const NO_SPACE = 1;
 /** The type of alarm for data that may be wrong. */
 export const CORRUPT = 2;
 
-/** The `member` of an alarm when the faulty member is unknown. */
+/** The sentinel member id of an alarm for the whole cluster, used when the faulty member is unknown. */
 export const WHOLE_CLUSTER = "0";
 
 /** A change of the ClusterInfo. Changes are rare, so the log and snapshots store them as JSON. */
@@ -46,7 +46,7 @@ export type InfoChange =
   /** Sets some attributes of server `id`, and keeps the others. */
   | { readonly kind: "member"; readonly id: number; readonly attributes: Partial<MemberAttributes> }
   | { readonly kind: "alarm"; readonly alarm: Alarm; readonly isActive: boolean }
-  /** Sets or replaces the limit of a subject. "limit" and "noLimit" need cluster version 3. */
+  /** Sets or replaces the quota or rate limit of a key prefix or user. "limit" and "noLimit" need cluster version 3. */
   | { readonly kind: "limit"; readonly limit: Limit }
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** Registers or unregisters a backup archive. Needs cluster version 4. */
@@ -62,7 +62,7 @@ export class ClusterInfo {
   readonly alarms: readonly Alarm[];
   /** The cluster version (cluster-version.ts). */
   readonly version: number;
-  /** The array is replaced only when a limit changes. */
+  /** The quotas and rate limits. The array is replaced only when one changes, so callers can compare it by identity. */
   readonly limits: readonly Limit[];
   /** The UTF-8 names of the archives that a backup agent must keep up to date. The array is replaced only on a change. */
   readonly archives: readonly string[];

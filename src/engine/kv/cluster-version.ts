@@ -30,7 +30,7 @@ export const ETCD_HASH_VERSION = 3;
 /** The first version that stores the time and author of a command. Earlier versions ignore these fields. */
 export const STAMPS_VERSION = 3;
 
-/** The first version in which entries can set limits (limits.ts). */
+/** The first version in which log entries can set quotas and rate limits (limits.ts). */
 export const LIMITS_VERSION = 3;
 
 /** The first version in which one request to the leader can renew several leases. */

@@ -38,8 +38,8 @@ export class DamagedValue extends RaftKvError {
   /** Whether a copy has arrived, or the version is freed. */
   isResolved = false;
   /**
-   * Whether entries are applied without waiting for the value. That is safe once it is lost and no other member applies
-   * the log.
+   * Whether log entries that read this value are applied without waiting for a repair. That is safe only once the value
+   * is lost and no other member applies the log, because members could otherwise diverge.
    */
   isGivenUp = false;
   readonly #waiting = new Set<() => void>();
@@ -83,7 +83,10 @@ export class DamagedValue extends RaftKvError {
       : `${what}, and a member that may have a copy has not sent it yet`;
   }
 
-  /** Calls `action` when reading again may have another outcome. Returns a function that cancels that. */
+  /**
+   * Calls `action` once when the repair state changes, so that a failed read can be retried. Returns a function that
+   * unsubscribes.
+   */
   onChange(action: () => void): () => void {
     this.#waiting.add(action);
     return () => void this.#waiting.delete(action);
@@ -100,7 +103,7 @@ function formatKey(key: ByteString): string {
 }
 
 export class DamagedValues {
-  /** Called when there is something to repair. null: this store is not repaired. */
+  /** Called when a damaged value or segment is found. It is null if no repair runs for this store. */
   onFound: (() => void) | null = null;
   /** Whether a segment was found damaged since garbage collection last checked. */
   hasNewSegment = false;

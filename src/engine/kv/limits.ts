@@ -18,14 +18,17 @@ export type Quota = (typeof QUOTAS)[number];
 export type Rate = (typeof RATES)[number];
 export type Measure = Quota | Rate;
 
-/** What a limit is for. Each subject has at most one limit. */
+/** The key prefix or user to which a quota or rate limit applies. Each subject has at most one Limit. */
 export interface LimitSubject {
   readonly scope: "prefix" | "user";
   /** The prefix "" stands for all keys. */
   readonly name: ByteString;
 }
 
-/** An absent measure is not limited. The numbers are for the whole cluster. A quota can be 0, and a rate cannot. */
+/**
+ * The cluster-wide quotas and rate limits of one prefix or user. An absent field means unlimited. A quota can be 0, but
+ * a rate limit cannot.
+ */
 export interface Limit extends LimitSubject, Readonly<Partial<Record<Measure, number>>> {
   /** In a dry run, calls over the limit are counted and logged, but not rejected. */
   readonly isDryRun: boolean;

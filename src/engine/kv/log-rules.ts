@@ -4,7 +4,7 @@
  * that only decide what is proposed do not belong here: see admission.ts.
  */
 
-/** The result limit of an entry that carries none. */
+/** The maximum size of a transaction's result, if its log entry does not specify `maxResultKeys`. */
 export const IMPLIED_MAX_RESULT_BYTES = 32 * 1024 * 1024;
 
 /** The fixed cost of each key in a range towards the result limit. It accounts for the time of the lookup. */
@@ -27,8 +27,8 @@ export function isClientSession(routerId: number): boolean {
 }
 
 /**
- * One routed call evicts at most this many answered calls, which bounds its apply time. The rest are evicted when the
- * retry window is full.
+ * Applying one write evicts at most this many answered writes from its retry session, which bounds the apply time. The
+ * rest are evicted when the retry window is full.
  */
 export const MAX_EVICTIONS_PER_CALL = 1024;
 

@@ -2,7 +2,10 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Pace, Steps } from "./steps.ts";
 
-/** The maximum number of items between two checks of the step budget. 8 items count as one key. */
+/**
+ * The maximum number of items sorted between two checks of whether to yield. Eight items count as the work of reading
+ * one key.
+ */
 const MAX_BATCH_ITEMS = 256;
 
 /** Sorts by merging, a part in each step. Equal items keep their order. */
@@ -36,7 +39,10 @@ export function* sortedInSteps<T>(
   return from;
 }
 
-/** Up to this many steps' worth of keys use the native sort, which is three times as fast and takes a few milliseconds. */
+/**
+ * Lists of up to this many times `stepKeys` keys use the native sort. It cannot yield, but is three times as fast and
+ * takes only a few milliseconds.
+ */
 const NATIVE_SORT_MAX_STEPS = 10;
 
 export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<ByteString[]> {
@@ -109,7 +115,7 @@ export function* positionOfLowest(
   return position;
 }
 
-/** Calls `work` on batches of the positions 0 to `count` - 1, and yields when the step budget is spent. */
+/** Calls `work` on batches of the positions 0 to `count` - 1, and yields to the event loop whenever `pace` says so. */
 export function* forEachBatch(
   count: number,
   pace: Pace,

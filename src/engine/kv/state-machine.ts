@@ -58,7 +58,7 @@ const EXPIRED: ApplyResult = { kind: "expired" };
  * It depends on the log alone, so servers that have applied the same entries have the same state.
  */
 export class KvStateMachine {
-  /** Called before a standby's full load replaces the store. */
+  /** Called on a standby before a full copy of the source cluster replaces the store. */
   onReplacing: (() => void) | null = null;
   /** Called before a compaction takes effect. */
   onCompacting: ((revision: Revision, isOfClient: boolean) => void) | null = null;
@@ -130,7 +130,7 @@ export class KvStateMachine {
     return this.#store;
   }
 
-  /** The store that a standby's load is building. Its segments must be written to disk, too. */
+  /** The store that a standby is building from a full copy of its source. Its segments must be written to disk, too. */
   get nextStore(): RevisionStore | null {
     return this.#nextStore;
   }
@@ -140,7 +140,7 @@ export class KvStateMachine {
     return this.#running !== null;
   }
 
-  /** The damaged value without which the running entry cannot take its next step. */
+  /** The damaged value that must be repaired before the current log entry can be applied further. */
   get blockingValue(): DamagedValue | null {
     return this.#blockingValue;
   }
@@ -172,8 +172,9 @@ export class KvStateMachine {
   }
 
   /**
-   * Begins to apply the entry at `index`, which must be the next one. Returns null if that takes more steps: call `resume`. Throws
-   * DamagedValue if the command needs one that nobody repairs. Then this machine must not be used any more.
+   * Begins to apply the entry at `index`, which must be the next one. Returns null if the entry is unfinished: the
+   * caller must then call `resume`. Throws DamagedValue if the command needs a value that cannot be repaired, after
+   * which the state machine is unusable.
    */
   begin(index: number, command: Command): ApplyResult | null {
     this.#assertNextIndex(index);

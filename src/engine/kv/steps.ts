@@ -17,7 +17,10 @@ export function complete<R>(steps: Generator<unknown, R, void>): R {
 /** The time limit of a step. A key count is not enough, because a slow disk can take milliseconds per value. */
 const STEP_MS = 4;
 
-/** The work and time budget of a step, which tells a long computation when to yield. No result may depend on where steps end. */
+/**
+ * Tells a long computation when to yield to the event loop: after `stepKeys` keys or a few milliseconds. No result may
+ * depend on where it yields.
+ */
 export class Pace {
   readonly stepKeys: number;
   readonly #nowMs: (() => number) | undefined;
@@ -35,7 +38,8 @@ export class Pace {
   spend(keys: number): boolean {
     const before = this.#spent;
     this.#spent += keys;
-    // Read the clock at most once per whole key, because that costs more than a fraction of a key's work.
+    // Reading the clock is slow compared with small units of work, so read it only when they add up to another whole
+    // key.
     const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#spent);
     if (this.#spent < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
     this.#spent = 0;
@@ -43,7 +47,7 @@ export class Pace {
     return true;
   }
 
-  /** Returns whether it is time to yield, for work that limits its keys itself. */
+  /** Returns whether it is time to yield, without counting any work. It serves callers that limit their own batch size. */
   isOverdue(): boolean {
     return this.spend(0);
   }
@@ -56,5 +60,5 @@ export class Pace {
   }
 }
 
-/** In a step's budget, reading this many value bytes counts as one key. */
+/** `Pace` measures work in keys, to decide when to yield. Reading this many value bytes counts as one key. */
 export const BYTES_PER_KEY = 512;

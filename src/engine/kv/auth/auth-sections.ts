@@ -51,7 +51,7 @@ export function authItems(state: AuthState): readonly (readonly [AuthSection, re
   ];
 }
 
-/** Restores users and roles. Refuses what no server would have written. */
+/** Restores users and roles from a snapshot. Rejects duplicate, unsorted or inconsistent items. */
 export class AuthLoader {
   #revision = new AuthState().revision;
   #tokenKey: string | null = null;

@@ -44,7 +44,7 @@ interface Rights {
 
 /**
  * A placeholder for the token signing key, after an import from etcd in which no user has a password: there is nothing secret to derive
- * a key from, and nobody can log in. The hash of the first password becomes the key.
+ * a key from, and nobody can log in. The hash of the first password that is set later becomes the signing key.
  */
 export const NO_TOKEN_KEY = "none";
 

@@ -11,7 +11,10 @@ export const MAX_OPERATIONS = 128;
 /** Limits the keys in a transaction's result, because every server holds 8 bytes for each while it applies the entry. */
 export const MAX_RESULT_KEYS = 16 * 1024 * 1024;
 
-/** Returns the command with the limit that all members will apply to it. Members of version 1 would ignore the limit. */
+/**
+ * Adds `maxResultKeys` to a command that returns keys, so that all members enforce the same limit. Adds nothing at
+ * cluster version 1, whose members would ignore the field.
+ */
 export function withResultLimit(command: Command, clusterVersion: number): Command {
   if (command.kind !== "operation" || clusterVersion < 2) return command;
   const { operation, maxResultKeys = MAX_RESULT_KEYS, request, routed } = command;

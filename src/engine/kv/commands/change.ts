@@ -1,4 +1,4 @@
-/** Runs the commands whose results are remembered for a retry. */
+/** Applies transactions, lease commands and compactions to the store. Their results are cached to answer retries. */
 import { unreachable } from "../../../base/assert.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { FIRST_VERSION } from "../cluster-version.ts";

@@ -157,7 +157,7 @@ export function decodeForApplying(bytes: Buffer): Command {
   const command = decodedCache.get(bytes);
   if (command === undefined) return readCommand(bytes, "view");
   decodedCache.delete(bytes);
-  // The leader has filled in the time since it checked the command.
+  // The command was cached during validation, before the leader wrote its timestamp into the encoded bytes.
   if (command.timeMs === 0) command.timeMs = bytes.readDoubleLE(2);
   return command;
 }

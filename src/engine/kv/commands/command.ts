@@ -150,7 +150,7 @@ export interface RoutedCall {
   readonly pending: number;
 }
 
-/** Returns the writes of a put or a batch, which identify it in a retry. Checks of space use `possiblePuts`. */
+/** Returns the writes of a put or a batch, which are hashed to recognise a retry. Quota checks use `possiblePuts` instead. */
 export function writesOf(command: Command): readonly (Write & Pick<PutCommand, "valueBytes">)[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];

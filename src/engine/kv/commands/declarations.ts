@@ -33,13 +33,19 @@ import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 interface Declaration<C extends CommandContent> {
   /** The value of the field `kind` in the log. 1 and 2 are entries without a command. */
   readonly number: number;
-  /** "inline": command-codec.ts has hand-written code, because these commands are frequent. */
+  /**
+   * The command's encoder and decoder. "inline" means that command-codec.ts has a hand-written fast path for this
+   * frequent command.
+   */
   readonly codec: C["kind"] extends "put" | "operation" ? "inline" : Codec<C>;
   /** Returns the cluster version from which the command may be proposed. */
   version(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
   requiredPermissions(command: C, store: LeaseStore): Iterable<RequiredPermission>;
-  /** Returns whether `needs` reads the keys of a lease. Then a member catches up before it checks the rights. */
+  /**
+   * Returns whether `requiredPermissions` depends on the keys of a lease. If so, a member catches up with the leader
+   * before it checks permissions.
+   */
   readsLeaseKeys(command: C): boolean;
   /**
    * What the command modifies. "store" is keys, history or leases, which the CORRUPT alarm blocks. "rights" is users

@@ -12,7 +12,7 @@ import { NO_LEASE } from "../key-version.ts";
 import type { StoredStamp } from "../store/stamp-block.ts";
 import type { Stamp } from "./history-types.ts";
 
-/** Every write of a user carries the name, so a longer one is cut. */
+/** Longer user names are truncated, because the name is stored with each of the user's writes. */
 const MAX_USER_BYTES = 256;
 
 const AUTHOR = /^(?:(revoked|expired) (-?\d+) ?)?([^ ]*) ?(.*)$/s;

@@ -10,7 +10,7 @@ import { parseStamp } from "./author.ts";
 import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 
-/** What a reader may see. */
+/** The keys and client addresses that the caller of a history query is permitted to see. */
 export interface Visibility {
   /** The key ranges that the reader may see, or null for all keys. */
   readonly ranges: readonly KeyRange[] | null;
@@ -25,7 +25,10 @@ const CHANGE_BYTES = 100;
 /** A page ends after this many steps, so that it is ready within a second. */
 const MAX_STEPS = 200;
 
-/** The revisions that a page covers (`first` to `last`), and their unread changes, [`from`, `end`). */
+/**
+ * The revisions that a query still covers (`first` to `last`), and the positions of their changes in the store's
+ * history (`from` up to, but excluding, `end`).
+ */
 interface Span {
   readonly first: Revision;
   readonly last: Revision;
@@ -82,7 +85,7 @@ export function* changesPage(
   }
 }
 
-/** Returns the span that is left to read. A cursor is "next revision.position in that revision.last revision of the query". */
+/** Returns the range of the history that the query has yet to read. A cursor is "next revision.position in that revision.last revision of the query". */
 function spanOf(store: StoreReader, query: ChangesQuery): Span {
   const { history, revision, compactedRevision } = store;
   const { firstRevision = 0, lastRevision = 0, newestFirst = false, cursor = "" } = query;

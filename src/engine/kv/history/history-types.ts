@@ -19,9 +19,12 @@ export interface Stamp {
 
 export interface ChangesQuery {
   readonly range: KeyRange;
-  /** Default: the compacted revision. For a single key, the version that it had then is included, however old it is. */
+  /**
+   * The first revision to list, by default the compacted revision. For a single key, the default also includes the
+   * version that the key had at that revision, however old.
+   */
   readonly firstRevision?: Revision;
-  /** Default: the present revision. */
+  /** The last revision to list, by default the current one. */
   readonly lastRevision?: Revision;
   readonly newestFirst?: boolean;
   readonly withValues?: boolean;
@@ -54,7 +57,7 @@ export interface HistoryChange extends PastVersion {
 }
 
 export interface ChangesPage {
-  /** Can be empty although more pages follow. */
+  /** The changes in this page. The list can be empty although more pages follow. */
   readonly changes: readonly HistoryChange[];
   /** The cursor for the next page, valid on any member. Empty on the last page. */
   readonly cursor: string;

@@ -17,18 +17,24 @@ export const STAMP_TOLERANCE_MS = 10_000;
 const EARLIEST_PLAUSIBLE_MS = 978_307_200_000;
 
 /**
- * The matching forward jump is searched within this multiple of a backward step, so that a step of seconds does not
- * make weeks suspect.
+ * After a backward clock jump, the forward jump that it corrects is searched within this multiple of the jump's size.
+ * The limit keeps a jump of seconds from casting doubt on weeks of timestamps.
  */
 const SEARCH_RADIUS_FACTOR = 100;
 
-/** A gap of 30 days matches a backward step of any size, because a clock may have gone wrong in several jumps. */
+/**
+ * A 30-day gap between timestamps can explain a backward clock jump of any size, because a clock may have gone wrong in
+ * several jumps.
+ */
 const LONG_PAUSE_MS = 30 * 86_400_000;
 
-/** If no single gap matches a backward step, gaps of at least this fraction of the step are added up. */
+/**
+ * If no single gap between timestamps explains a backward clock jump, gaps of at least this fraction of the jump are
+ * added up.
+ */
 const MIN_GAP_FRACTION = 1 / 8;
 
-/** A clock's error may be up to this multiple of the observed step, because the time between two writes hides part of it. */
+/** A clock's error may be up to this multiple of the observed backward jump, because the time between two writes hides part of it. */
 const MAX_ERROR_FACTOR = 2;
 
 interface TimeSpan {
@@ -37,11 +43,17 @@ interface TimeSpan {
 }
 
 interface Run extends TimeSpan {
-  /** The last position at or before the time that is sought; the one before the run if there is none. */
+  /**
+   * The last revision or log index in this run of ascending timestamps that is not after the queried time. If there is
+   * none, it is the one just before the run.
+   */
   reached: number;
 }
 
-/** The state at a time is that after one of the positions from `first` to `last`. If `isCertain`, it is `first`. */
+/**
+ * The revisions or log indexes, `first` to `last`, that may have been current at the queried time. If `isCertain`, the
+ * answer is `first`.
+ */
 export interface CandidatePositions {
   readonly first: number;
   readonly last: number;
@@ -79,7 +91,10 @@ export class TimeSearch {
     if (timeMs <= this.#soughtMs) run.reached = position;
   }
 
-  /** Returns the candidates, where 0 means before all positions. */
+  /**
+   * Returns the revisions or log indexes that may have been current at the queried time. 0 means that the time precedes
+   * them all.
+   */
   result(nowMs: number): CandidatePositions {
     const runs = this.#runs;
     const doubted = suspectRuns(runs, this.#soughtMs, nowMs);
@@ -93,7 +108,7 @@ export class TimeSearch {
 }
 
 function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: number): readonly boolean[] {
-  // Append the current time as a last run, to detect a clock correction since the last write.
+  // Treat the current time as one more timestamp, to detect a clock correction since the last write.
   const endMs = timeAfter(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
   const doubted = runs.map(({ firstMs }) => isImpossibleTime(firstMs, nowMs));
@@ -105,7 +120,8 @@ function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: numb
     let isExplained = false;
     for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
-      // An impossible time on the other side explains the step.
+      // If the timestamp on the other side of the backward jump is impossible, the clock was wrong there, and this side
+      // needs no search.
       if (isImpossibleTime(far(step), nowMs)) continue;
       const neededMs = Math.min(backMs - STAMP_TOLERANCE_MS, LONG_PAUSE_MS);
       let [end, stagesMs] = [step, 0];
@@ -124,7 +140,7 @@ function suspectRuns(stamped: readonly TimeSpan[], soughtMs: number, nowMs: numb
       let [at, farthest] = [step + direction, step];
       for (; Math.abs(far(at) - near(step)) <= SEARCH_RADIUS_FACTOR * backMs; at += direction) {
         const pauseMs = toMs(at) - fromMs(at);
-        // Stop at another backward step of similar size: the gaps beyond it match that step.
+        // Stop at another backward clock jump of similar size, because the gaps beyond it belong to that jump.
         if (pauseMs <= -backMs / 2) break;
         if (pauseMs >= backMs - STAMP_TOLERANCE_MS && !isImpossibleTime(near(at), nowMs)) farthest = at;
       }

@@ -44,7 +44,7 @@ interface Version extends VersionNumbers {
   readonly value: ByteString;
 }
 
-/** Collects the sections, and turns them into a store. Refuses what no server would have written. */
+/** Builds a store from the sections of a format 4 snapshot. Rejects malformed or inconsistent sections. */
 export class Format4Keys {
   readonly #revision: Revision;
   readonly #compactedRevision: Revision;

@@ -44,7 +44,7 @@ function sizeOfRange(
   return returned.reduce((sum, size) => sum + size, sizes.length * KEY_BYTES);
 }
 
-/** Returns what a key counts besides KEY_BYTES if it is in the result. */
+/** Returns the bytes that a returned key adds to the result size, beyond the fixed cost of `KEY_BYTES`. */
 function extraBytes(key: ByteString, valueLength: number): number {
   return Math.max(0, key.length - KEY_BYTES) + valueLength;
 }

@@ -1,15 +1,15 @@
 import { SequenceMap } from "../../../base/sequence-map.ts";
 
-/** A map whose keys are the ids of routed calls. */
+/** A map keyed by a write's retry id: the id of its sender (`routerId`) and the sender's sequence number (`routerCall`). */
 export class CallMap<V> {
-  /** The calls of each router. An inner map is removed when it becomes empty. */
+  /** The calls of each sender, such as a frontend, by sequence number. An inner map is removed when it becomes empty. */
   readonly #byRouter = new Map<number, SequenceMap<V>>();
 
   get(routerId: number, routerCall: number): V | undefined {
     return this.#byRouter.get(routerId)?.get(routerCall);
   }
 
-  /** Returns the value of the highest call of a router. */
+  /** Returns the value stored for a sender's highest sequence number. */
   last(routerId: number): V | undefined {
     return this.#byRouter.get(routerId)?.values().at(-1);
   }

@@ -43,7 +43,7 @@ export class RememberedCalls {
     return this.#links.get(routerId, routerCall)?.value;
   }
 
-  /** Returns the router's highest remembered call number, or 0 if there is none. */
+  /** Returns the highest sequence number remembered for the sender `routerId`, or 0 if there is none. */
   highestOf(routerId: number): number {
     return this.#links.last(routerId)?.value.routerCall ?? 0;
   }

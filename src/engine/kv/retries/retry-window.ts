@@ -116,8 +116,8 @@ function nameOf({ clientId, requestId }: RequestId): string {
 }
 
 /**
- * A hostile client must not be able to make two different writes look the same. JSON shows where a key or a value ends,
- * and escapes lone surrogates, which are all the same character in UTF-8.
+ * Hashes a write's keys and values, to recognise a retry. The input is JSON so that a client cannot make two different
+ * writes collide: JSON delimits each string, and escapes lone surrogates, which UTF-8 would all encode alike.
  */
 function fingerprintOf(write: Command): string {
   if (write.kind === "baseWrites") return write.fingerprint;

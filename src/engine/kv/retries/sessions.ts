@@ -35,7 +35,10 @@ export interface RetrySession {
   readonly forgotten: number;
 }
 
-/** The result of duplicate detection. Only a "new" call takes effect. `CommandResult` explains the other two. */
+/**
+ * The result of duplicate detection. Only a "new" call takes effect. "repeated" is a known duplicate, and "expired" may
+ * be a duplicate whose record was evicted.
+ */
 export type Admission = "new" | "repeated" | "expired";
 
 export class Sessions {
@@ -62,7 +65,10 @@ export class Sessions {
     return "new";
   }
 
-  /** Returns whether a call may count as new although it has taken effect, at `sinceRevision` or later. */
+  /**
+   * Returns whether a call may have been applied at `sinceRevision` or later and then evicted, so that a retry would
+   * wrongly be applied again.
+   */
   mayHaveForgotten({ routerId, routerCall }: RoutedCall, sinceRevision: number): boolean {
     // Calls are dropped only at the capacity, the oldest first.
     if (this.#calls.get(routerId, routerCall) !== undefined || this.#calls.size < this.#capacity / 2)

@@ -70,7 +70,7 @@ class Ranking {
   readonly #query: SizesQuery;
   readonly #kept: Group[] = [];
   #keptBytes = 0;
-  /** The highest score that was left out. */
+  /** The highest score of any child dropped from the ranking. A later child must exceed it to be kept. */
   #floor = -1;
 
   constructor(query: SizesQuery) {

@@ -1,4 +1,7 @@
-/** Applies a step of a standby. A step that is refused changes nothing, and one that is repeated takes effect once (rule Y1). */
+/**
+ * Applies a StandbyStep, the command by which a replication agent updates a standby cluster. A refused command changes
+ * nothing, and a repeated one takes effect once (rule Y1).
+ */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { AuthState } from "../auth/auth-state.ts";
@@ -26,7 +29,7 @@ interface StepContext extends Omit<StateAfterStep, "standby"> {
   readonly index: number;
   /** Whether new revisions get the time of the entry. */
   readonly isStamped: boolean;
-  /** Returns the empty store for a load. */
+  /** Creates the empty store that receives a full copy of the source cluster. */
   readonly newStore: () => RevisionStore;
 }
 
@@ -36,7 +39,8 @@ export function* applyStandbyStep(
 ): Steps<StateAfterStep | StepRefusal> {
   const { auth, standby } = context;
   const { action, agent, sequence } = step;
-  // A claim keeps the stored progress, because the previous agent may have updated it after the new agent read it.
+  // When a new agent takes ownership of the standby ("claim"), the stored progress is kept, because the previous agent
+  // may have updated it after the new agent read it.
   const notes = action === "claim" ? (standby?.notes ?? "") : step.notes;
   if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
   const refusal = refusalOf(context, step);
@@ -92,7 +96,10 @@ function* applyToStore(context: StepContext, step: StandbyStep): Steps<RevisionS
   return store;
 }
 
-/** Visits the staged items and then the step's own. Returns false as soon as `visit` does, or an item is malformed. */
+/**
+ * Visits the replicated key versions and leases: first those that earlier log entries have staged, then those in
+ * `items`. Returns false as soon as `visit` does, or an item is malformed.
+ */
 export function* everyItem(
   store: Pick<StoreReader, "staged" | "newPace">,
   { parts, items }: StandbyStep,

@@ -1,6 +1,7 @@
 /**
- * Data that a later step of a standby will apply. Each part is the value of a record without a key, so it is saved, sent,
- * checked and repaired like any value.
+ * Holds replicated data that is too large for one log entry, until the standby has all chunks and applies them
+ * together. Each chunk ("part") is stored as a value without a key, so it is saved, sent, checked and repaired like any
+ * value.
  */
 import type { KeyVersion } from "../key-version.ts";
 import type { KeyRef } from "../store/key-table.ts";

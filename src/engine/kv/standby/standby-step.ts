@@ -15,13 +15,19 @@ import type { Revision } from "../key-version.ts";
 
 /** The replicated state of a cluster that is or was a standby. */
 export interface Standby {
-  /** The id of the agent that owns the standby, chosen at random for each claim. */
+  /** The id of the replication agent that owns the standby. An agent picks a random id each time it takes ownership. */
   readonly agent: number;
-  /** The sequence number of the agent's last step. */
+  /** The sequence number of the last command applied from the replication agent. */
   readonly sequence: number;
-  /** How often the store was replaced. Revisions of different loads may belong to different histories. */
+  /**
+   * How often the store was replaced by a full copy of the source. Revisions from different copies may belong to
+   * different histories.
+   */
   readonly loads: number;
-  /** The log index of the last load, or of the first claim if there was no load. */
+  /**
+   * The log index at which the last full copy replaced the store. Without one, it is the index at which the cluster
+   * became a standby.
+   */
   readonly loadIndex: number;
   readonly isOpen: boolean;
   /** The agent's stored progress: a StandbyNotes message (raft.proto) in base64, opaque to the engine. */
@@ -33,17 +39,17 @@ const ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
 
 export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes"> {
   readonly action: (typeof ACTIONS)[number];
-  /** The agent that a "claim" replaces, or 0 if the cluster is not a standby yet. */
+  /** The id of the agent from which a "claim" action takes ownership, or 0 if the cluster is not a standby yet. */
   readonly formerAgent: number;
-  /** How many staged parts come before `items`: all, or 0. */
+  /** How many chunks from earlier "stage" commands are applied before `items`. It must be all staged chunks, or 0. */
   readonly parts: number;
   /** The encoded key versions and leases (items.ts). */
   readonly items: Buffer;
   /** The new users and roles (users.ts), or empty to keep the current ones. */
   readonly users: ByteString;
-  /** The revision after "load" and "open". */
+  /** The store's revision after a full copy ("load") or a promotion ("open"). */
   readonly revision: Revision;
-  /** The compacted revision after a "load". */
+  /** The store's compacted revision after a full copy ("load"). */
   readonly compactedRevision: Revision;
 }
 

@@ -33,7 +33,7 @@ const KINDS = [
 type Kind = (typeof KINDS)[number];
 
 /**
- * Restores a state from its sections (kv-state.ts). Refuses what no server would have written, because a snapshot can
+ * Restores a state from its sections (kv-state.ts). Rejects malformed or inconsistent sections, because a snapshot can
  * come from any client that knows the protocol. `add` the sections in order, then call `finish`.
  */
 export class KvStateLoader {

@@ -54,10 +54,16 @@ export function sampleChecksumAt(waypoints: readonly LineageSample[], index: num
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
-/** A sentinel checksum for entries before a standby's load. The load replaced all keys, so those states are not ancestors. */
+/**
+ * A sentinel checksum for entries from before a standby's last full copy of its source. The copy replaced all keys, so
+ * the current state does not descend from those entries.
+ */
 export const BEFORE_LOAD = 2 ** 32;
 
-/** Returns the lineage samples for archives, where history begins at a standby's last load. Members compare the full lineage. */
+/**
+ * Returns the lineage samples for backup archives, whose history begins at a standby's last full copy of its source.
+ * Members compare the full lineage instead.
+ */
 export function samplesSinceLoad(
   waypoints: readonly LineageSample[],
   loadIndex: number,

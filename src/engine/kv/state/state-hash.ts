@@ -10,13 +10,13 @@ import type { StateParts } from "./kv-state.ts";
 import { stampFields } from "./sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
 
-/** A step takes a millisecond or two: 1,024 small items, or 1 MiB of large ones. */
+/** Hashing yields after this many bytes, which take a millisecond or two. That is 1,024 small items, or 1 MiB of large ones. */
 const STEP_BYTES = 1024 * 1024;
 const ITEM_BYTES = 1024;
 
 type HashedParts = Omit<StateParts, "retryCapacity">;
 
-/** The fields to hash next. A null item adds nothing to the hash, but counts towards the step's budget. */
+/** The fields to hash next. Null adds nothing to the hash, but counts as work, so that hashing still yields regularly. */
 type Item = readonly [fields: readonly unknown[] | null];
 
 /** Hashes a frozen state, while the state machine continues. */

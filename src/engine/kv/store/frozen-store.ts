@@ -44,7 +44,10 @@ export class FrozenStore {
   /** The first revisions of the blocks that `stampBlocks` has found. */
   #stampStarts: readonly Revision[] | null = null;
 
-  /** `needs`: what will be read. For "segments", no transaction may be running. */
+  /**
+   * `needs` names the data that the caller will read, which is kept until `release`. For "segments", no transaction may
+   * be running.
+   */
   constructor(
     store: RevisionStore,
     needs: "keys" | "history" | "segments",

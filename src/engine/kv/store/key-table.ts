@@ -7,7 +7,7 @@ import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
-/** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
+/** The address of a key in the KeyTable: a buffer number, and an offset in that buffer in units of 8 bytes. Never 0. */
 export type KeyRef = number;
 
 const UNIT_BITS = 13;

@@ -73,7 +73,10 @@ export class ReadAhead {
     return false;
   }
 
-  /** Loads a block. Returns null if the oldest block gets its second chance, or the read fails. The value may still be intact. */
+  /**
+   * Loads a block into the cache. Returns null if the cache is full and its oldest block was used recently, or if the
+   * read fails. The caller then reads its value directly.
+   */
   #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
     const isFull = this.#blocks.size === THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);

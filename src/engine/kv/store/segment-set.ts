@@ -60,14 +60,14 @@ export class SegmentSet {
   #victim: Victim | null = null;
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #retired: ValueSegment[] = [];
-  /** The damaged value at which the last look-ahead started, so that the scan is not repeated. */
+  /** The damaged value at which the last scan for further damage began, to avoid repeating it. */
   #lookAheadStart: VersionId = NO_VERSION;
   #size = 0;
   #liveBytes = 0;
   #collectedBytes = 0;
   #hasUnwritten = false;
   #isReplaced = false;
-  /** The history start at which nothing was worth collecting. Reset when a record dies or a segment is sealed. */
+  /** The `historyStart` at which no segment had enough garbage. Reset when a record is freed or a segment is sealed. */
   #nothingToCollectAt: Revision | null = null;
 
   constructor(keys: KeyTable, versions: VersionTable) {
@@ -94,7 +94,7 @@ export class SegmentSet {
     return [...this.#segments.values()].toSorted((a, b) => Number(b.isBase) - Number(a.isBase));
   }
 
-  /** Whether storage has something to write or to close. */
+  /** Whether there are buffered chunks to write to disk, or unused segment files to close. */
   get needsStorage(): boolean {
     return this.#hasUnwritten || this.#retired.some((segment) => this.#isUnused(segment));
   }
@@ -438,7 +438,7 @@ export class SegmentSet {
     this.#appendRecord(to, handle, id, offset);
   }
 
-  /** Returns the victim's replacement, which directly precedes it so that changes always stay in order. */
+  /** Returns the segment that receives the collected segment's changes. It is inserted just before it, to keep order. */
   #replacementOf(victim: Victim): number {
     if (victim.replacement === -1) victim.replacement = this.#insertBeside(victim.handle, 0);
     return victim.replacement;

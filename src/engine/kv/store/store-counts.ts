@@ -7,7 +7,7 @@ export class StoreCounts {
   ranges = 0;
   /** Counts only transactions with more than one operation. */
   transactions = 0;
-  /** Changes that have left the history. */
+  /** The number of changes that compaction has removed from the history. */
   compactedChanges = 0;
   /** The bytes copied by puts with `ignore_value`, which read the old value and write it again. */
   copiedBytes = 0;

@@ -15,12 +15,12 @@ export interface QueriedStore extends StoreTables {
   visible(latest: VersionId, revision: Revision): VersionId;
 }
 
-/** In a step's budget, this many rows count as one key. */
+/** Visiting this many versions counts as one key of work, when `Pace` decides whether to yield. */
 const ROWS_PER_KEY = 8;
 
 /**
- * Returns how many keys the range had at a revision, which must be pinned. It corrects the present count by the changes since,
- * unless the range is smaller than those.
+ * Returns how many keys the range had at a pinned revision. Normally it takes the current count and undoes the later
+ * creations and deletions. If there are far more later changes than keys, it counts the keys directly.
  */
 export function* countAt(
   store: QueriedStore,

@@ -44,7 +44,7 @@ export interface StoreReader {
   onResize: ((key: ByteString, bytes: number) => void) | null;
   /** How many keys long work may handle in one step. */
   readonly stepKeys: number;
-  /** Returns a new step budget for one long computation. */
+  /** Returns a new `Pace`, which tells one long computation when to yield to the event loop. */
   newPace(): Pace;
 
   /**
@@ -98,7 +98,7 @@ export interface StoreReader {
   readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
   throwIfDamaged(id: VersionId): void;
-  /** Like `numberOf`, this reads one field without creating the version. */
+  /** Returns a version's key, without allocating a KeyVersion object. */
   keyOf(id: VersionId): ByteString;
   numberOf(id: VersionId, field: VersionNumber): number;
 }

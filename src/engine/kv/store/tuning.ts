@@ -21,7 +21,7 @@ const thresholds = {
   skipPointerSpacing: 16,
   /** A key gets skip pointers only once a single lookup would create at least this many. */
   minSkipPointers: 4,
-  /** Index hints hash only this many trailing bytes of a key, where keys differ most. */
+  /** The cache of index positions hashes only this many trailing bytes of a key, where keys differ most. */
   hintHashedBytes: 40,
   /** The number of keys assumed to fit in the CPU cache. */
   cachedKeys: 8192,
@@ -58,7 +58,7 @@ const thresholds = {
   childNameBytes: 1024 * 1024,
   /** The approximate size of a batch in the log feed. */
   feedMarkBytes: 512 * 1024,
-  /** A range deletion defers writing its records if they would fill this fraction of a segment. */
+  /** A range deletion writes its tombstones in the background if they would fill this fraction of a segment. */
   postponedSegmentShare: 1 / 2,
 };
 

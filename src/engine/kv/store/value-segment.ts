@@ -108,7 +108,7 @@ export class ValueSegment {
   damage: SegmentDamage | null = null;
   /** Whether garbage collection moved a value out unrepaired, because no member had a copy. */
   hasLostValues = false;
-  /** The damaged values of the store that has this segment. */
+  /** The store's tracker of damaged values, which is notified when this segment is found damaged. */
   damaged: DamagedValues | null = null;
   /** The revision of the segment's last change, or 0 in a base segment. */
   lastRevision: Revision = 0;

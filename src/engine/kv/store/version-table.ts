@@ -63,7 +63,7 @@ export class VersionTable {
     return id;
   }
 
-  /** Adds the deletion that follows a version. The caller must set the place of its record. */
+  /** Allocates a tombstone that replaces the version `former`. The caller must set its location in a segment. */
   allocateDeletion(former: VersionId, revision: number, ordinal: number): VersionId {
     const id = this.allocate();
     const page = this.#narrow[id >>> PAGE_BITS] as Uint32Array;

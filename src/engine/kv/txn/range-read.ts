@@ -99,7 +99,10 @@ function* findIds(
   return ids.length > length ? ids.slice(0, length) : ids;
 }
 
-/** Returns whether the result is probably long, and the number of its keys is known without finding them. */
+/**
+ * Returns whether a range should be read lazily: its result is probably long, and its keys can be counted without
+ * visiting them.
+ */
 export function isWorthPostponing(store: StoreReader, operation: RangeOperation): boolean {
   const { range, limit, countOnly, sortBy } = operation;
   // Sorts are not deferred: each needs much memory, and deferred ones could all run at the same time.

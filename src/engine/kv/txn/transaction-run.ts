@@ -40,7 +40,7 @@ import type { StoreWriter } from "../store/writing/store-writer.ts";
 
 export interface TxnContext {
   readonly store: StoreReader;
-  /** Absent for a transaction that only reads. */
+  /** The store's writer, which is absent for a read-only transaction. */
   readonly writer?: StoreWriter;
   readonly pace: Pace;
   /** The revision to read at. It is pinned for a read-only transaction, and Infinity while a log entry is applied. */
@@ -178,7 +178,7 @@ function blockingValueOrThrow({ writer }: TxnContext, error: unknown): DamagedVa
   throw error;
 }
 
-/** Returns the cost of a comparison for the step budget, in keys. */
+/** Returns the work of a comparison in units of one key read, which `Pace` uses to decide when to yield. */
 function costOf(version: LiveVersion | null, { field }: TxnComparison): number {
   return field === "value" && version !== null ? 1 + version.valueLength / BYTES_PER_KEY : 1;
 }
@@ -238,7 +238,10 @@ function returnsRange(operation: SingleOperation): boolean {
   return operation.kind === "range" ? !operation.countOnly : operation.wantsFormer;
 }
 
-/** Returns how many keys the ranges of the result can have, by the store before the transaction. Single keys do not count. */
+/**
+ * Returns an upper bound on the keys that the transaction's ranges return, counted before it changes the store.
+ * Single-key operations are not counted.
+ */
 function* resultKeys(
   { store, revision, pace }: TxnContext,
   operations: readonly SingleOperation[],

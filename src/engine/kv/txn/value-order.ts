@@ -13,14 +13,17 @@ import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
 
-/** A summary has 8 words: the rank relative to the pivot, the next 24 bytes, and their count (25 if the value is longer). */
+/**
+ * Values are sorted by fixed-size summaries of eight 32-bit words: the value's rank relative to a pivot value, the 24
+ * bytes after their common prefix, and the number of those bytes (25 if the value is longer).
+ */
 const SUMMARY_WORDS = 8;
 const NEXT_BYTES = 4 * (SUMMARY_WORDS - 2);
 const LENGTH_IF_TRUNCATED = NEXT_BYTES + 1;
 
 /**
- * Puts the first `count` versions of the order at the beginning of `ids`. Equal values keep their order. `direction`: 1 or -1.
- * Yields a damaged value that may still arrive, and throws any other.
+ * Sorts `ids` by value, stably, until at least the first `count` are in order. `direction` is 1 for ascending or -1 for
+ * descending. Yields a DamagedValue to wait for its repair, and throws it if no repair is possible.
  */
 export function* sortByValue(
   store: StoreReader,
@@ -64,7 +67,7 @@ function* positionsOf(
       order,
       pace,
     );
-  // The rank and 3 bytes tell most values apart, and fit into a number.
+  // Radix-sort by a summary's rank and first 3 bytes, which fit into one number and distinguish most values.
   const headOf = (at: number): number =>
     direction *
     ((summaries[SUMMARY_WORDS * at] as number) * 2 ** 24 +

@@ -23,7 +23,7 @@ export class KeyIndex {
   leafKeys: number = LEAF_KEYS;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
-  /** Pairs of a KeyRef and a VersionId. */
+  /** The leaves of the index. Each holds pairs of a KeyRef and the key's latest VersionId, sorted by key. */
   readonly #leaves: Uint32Array[] = [new Uint32Array(2 * LEAF_KEYS)];
   /** The leaves' lower bounds have a separate table, which keeps them together in the CPU cache. */
   readonly #boundKeys = new KeyTable();

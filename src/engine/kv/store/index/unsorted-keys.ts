@@ -7,7 +7,7 @@ import { prefetchSink, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
-/** Numbers the keys from 1, in order of first appearance. */
+/** A temporary id of a key. Ids start at 1, in order of first appearance. */
 export type KeyNumber = number;
 
 const SLOTS_PER_RECORD = 1.5;
@@ -49,7 +49,10 @@ export class UnsortedKeys {
     prefetchSink[0] = fetched;
   }
 
-  /** Returns the number of the key in `bytes[start..end)`, which has this hash. A new one is added to the table of keys. */
+  /**
+   * Returns the id of the key in `bytes[start..end)`, whose hash is `hash`. An unknown key is added to the KeyTable and
+   * gets the next id.
+   */
   numberOf(bytes: Buffer, start: number, end: number, hash: number): KeyNumber {
     const slots = this.#slots;
     const mask = this.#numberMask;
@@ -65,7 +68,7 @@ export class UnsortedKeys {
     return number;
   }
 
-  /** Fills an empty index. */
+  /** Sorts the collected keys, and loads them into an empty index. */
   sortInto(index: KeyIndex): void {
     const pairs = this.#sorted();
     for (let at = 0; at < pairs.length; at += 2) {
@@ -116,7 +119,10 @@ export class UnsortedKeys {
     return halves;
   }
 
-  /** Prefetches the keys of a run into the CPU cache. Overwrites the high halves. */
+  /**
+   * Prefetches the keys at sort positions `first` to `end` into the CPU cache. Uses the odd elements of `halves` as
+   * scratch space.
+   */
   #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
     let fetched = 0;
     for (let at = first; at < end; at++)
@@ -125,7 +131,7 @@ export class UnsortedKeys {
     prefetchSink[0] = fetched;
   }
 
-  /** Returns the length of the common prefix of a run's keys, which is at least `known`. */
+  /** Returns the length of the common prefix of the keys at sort positions `first` to `end`, which is at least `known`. */
   #commonPrefixLength(halves: Uint32Array, first: number, end: number, known: number): number {
     const keys = this.#keys;
     const one = this.refs[halves[2 * first] as KeyNumber] as KeyRef;

@@ -29,7 +29,7 @@ interface DeferredRecords {
 export class KeyDeleter {
   readonly #store: WritableStore;
   #unrecorded: DeferredRecords | null = null;
-  /** Whether the running deletion adds to `#unrecorded`. */
+  /** Whether the range deletion in progress defers writing its tombstones to a segment. */
   #isPostponing = false;
 
   constructor(store: WritableStore) {
@@ -57,7 +57,7 @@ export class KeyDeleter {
     return history.end - first;
   }
 
-  /** Postpones the records of the running deletion until `endRange`, if it has many keys left. */
+  /** Starts to defer writing tombstones until after `endRange`, if the rest of the deleted range has many keys. */
   *beginRange(rest: KeyRange, pace: Pace): Steps<void> {
     const { history, segments } = this.#store;
     const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
@@ -71,7 +71,10 @@ export class KeyDeleter {
     this.#isPostponing = false;
   }
 
-  /** Writes a step of postponed records. Returns false if there are none, or their deletion is still running. */
+  /**
+   * Writes one batch of deferred tombstones to their segment. Returns false if there are none, or their range deletion
+   * is still running.
+   */
   writeDeferredBatch(): boolean {
     const unrecorded = this.#unrecorded;
     if (unrecorded === null || this.#isPostponing) return false;

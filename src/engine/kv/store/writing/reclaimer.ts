@@ -37,7 +37,7 @@ export class Reclaimer {
     return this.#store.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
   }
 
-  /** Frees the changes before the oldest revision that is needed, and what the changes of that revision have replaced. */
+  /** Frees one batch of the versions that are compacted and not pinned. Returns false if there are none. */
   #free(): boolean {
     const { history, versions } = this.#store;
     if (!this.isFreeing) return false;
