@@ -10,7 +10,10 @@ import { PendingRevocations } from "./pending-revocations.ts";
 
 const CHECK_MS = 500;
 
-/** Leases age by at most this much between two checks. A longer gap is a process stall, and renewals may be queued in sockets. */
+/**
+ * Leases age by at most this much between two expiry checks. A longer gap means that the process was paused. Leases
+ * must not expire for that, because their renewals may be waiting in sockets.
+ */
 const MAX_COUNTED_MS = 2 * CHECK_MS;
 
 /** A new leader starts the timers of this many leases at a time, with a pause between batches. */
@@ -39,7 +42,7 @@ export class LeaseClock {
   #stalledMs = 0;
   /** The lease deadlines, or null while this server is not the leader. */
   #times: LeaseDeadlines | null = null;
-  /** The term for which `#times` holds. */
+  /** The leader's term in which the lease deadlines were set. They are discarded when the term changes. */
   #term: number | null = null;
   /** How many revocations were proposed, and have no outcome yet. */
   #revoking = 0;
@@ -73,7 +76,10 @@ export class LeaseClock {
     return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
-  /** Extends leases while their renewals are pending. Nothing is promised to clients, so leadership need not be confirmed. */
+  /**
+   * Restarts the TTL of leases, so that they do not expire while their keep-alives wait. No client is answered yet, so
+   * leadership need not be confirmed.
+   */
   extend(ids: readonly LeaseId[]): void {
     const term = this.#leadingTerm();
     if (term === null) return;
@@ -160,7 +166,8 @@ export class LeaseClock {
     times.putBack(time);
     if (outcome.kind !== "done") return;
     this.counts.expired += Number(outcome.result.kind === "applied");
-    // Refill at half capacity, so that a backlog of expired leases does not wait for the next check.
+    // Propose more revocations once half of those in flight are done, so that a backlog of expired leases does not wait
+    // for the next expiry check.
     if (this.#revoking === MAX_REVOKING / 2) this.#revokeExpired();
   }
 

@@ -10,15 +10,21 @@ export interface LeaseTime extends DeadlineItem {
   readonly saving: TtlSaveSchedule | null;
 }
 
-/** What a leader knows of the saved TTLs of a long lease. */
+/** Tracks when the leader next saves a long lease's remaining TTL in the log, and whether a renewal must clear a saved TTL. */
 export interface TtlSaveSchedule extends DeadlineItem {
   readonly lease: LeaseRecord;
-  /** How many TTL saves may have reached the log, and how many of those a committed reset has cleared. */
+  /**
+   * `proposed` counts the proposals to save this lease's remaining TTL. `undone` counts those that a renewal has since
+   * cleared with a committed entry.
+   */
   proposed: number;
   undone: number;
 }
 
-/** Only leases with at least this TTL are saved. Restarting a shorter one after a leader change delays its expiry little. */
+/**
+ * The remaining TTL is saved in the log only for leases at least this long. A new leader restarts shorter leases with
+ * their full TTL, which delays their expiry only a little.
+ */
 const LONG_LEASE_SECONDS = 120;
 
 /** The lowest TTL that is saved, so that a client has time to find the new leader and renew. */
@@ -84,7 +90,10 @@ export class LeaseDeadlines implements LeaseListener {
     if (time.saving !== null) this.#scheduleSave(time.saving, nowMs);
   }
 
-  /** Returns up to `count` saved TTLs that are due. They must be proposed in this turn, or never. */
+  /**
+   * Returns the remaining TTLs of up to `count` leases that are due to be saved. The caller must propose them in this
+   * turn, before a renewal can outdate them.
+   */
   takeDueTtls(count: number): readonly SavedTtl[] {
     const nowMs = this.#clock.nowMs();
     const due: SavedTtl[] = [];

@@ -20,7 +20,7 @@ interface ResetBatch {
 
 export class SavedTtls {
   readonly #node: Pick<Node, "execute">;
-  /** The renewals of this turn, which share an entry. */
+  /** The leases renewed in this turn whose saved TTLs must be cleared. One log entry clears them all. */
   #resetBatch: ResetBatch | null = null;
   /** The number of saved TTLs in the entry that is in flight. */
   #saving = 0;
@@ -52,7 +52,10 @@ export class SavedTtls {
     });
   }
 
-  /** Starts a batch of resets. It is proposed in a microtask, and so in the same term as its renewals. */
+  /**
+   * Starts a batch of saved TTLs to clear. It is proposed in a microtask, so the term cannot change between the
+   * renewals and the proposal.
+   */
   #startResetBatch(): ResetBatch {
     const savedTtls: SavedTtl[] = [];
     const isCommitted = Promise.resolve().then(() => {
