@@ -17,7 +17,10 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 /** Smaller batches are never deferred, because applying them is cheaper than another turn. */
 const MIN_POSTPONED_ENTRIES = 4;
 
-/** Commands after which the time budget is checked, because they read values from disk or have thousands of writes. */
+/**
+ * Commands that can be slow, because they read values from disk or have thousands of writes. After each, the applier
+ * checks whether it should yield.
+ */
 const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites", "standby"]);
 
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */

@@ -10,7 +10,10 @@ import { maxCatchUpBytes } from "./maintenance/file-retention.ts";
 /** The pause after a read that has found no free file descriptor. */
 const RETRY_MS = 100;
 
-/** One read uses at most this much time of the transfer rate limit, so that it does not starve snapshot chunks. */
+/**
+ * One log read fetches at most the bytes that the transfer rate limit allows in this time. Snapshot transfers share
+ * that limit, and must not be starved.
+ */
 const BURST_SECONDS = 1 / 16;
 
 export class EntryFetcher {

@@ -51,7 +51,10 @@ const YES = Promise.resolve(true);
 const NO = Promise.resolve(false);
 const UNCONFIRMED: LeadershipConfirmation = { majority: NO, applied: () => NO };
 
-/** How long a read waits for the log to be applied, until its caller decides whether to go on. */
+/**
+ * How long a linearizable read waits for its read index to be applied. It then fails as "unavailable", and its caller
+ * may resume the wait.
+ */
 export const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
@@ -321,7 +324,10 @@ export class LinearizableReads {
     group.readiness.resolve(readiness);
   }
 
-  /** Empties the list, because a group may be answered twice: when it is confirmed, and when it fails after that. */
+  /**
+   * Answers the ReadIndex requests of other servers. It empties the list, so that they are not answered again if the
+   * read group fails later.
+   */
   #answerRemote(remoteReaders: RemoteReader[], readIndex: LogIndex | null): void {
     this.#pending -= remoteReaders.length;
     for (const settle of remoteReaders.splice(0)) settle(readIndex);

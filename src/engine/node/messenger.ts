@@ -16,7 +16,10 @@ import { EntryFetcher } from "./entry-fetcher.ts";
 import type { DiskAdmission } from "./maintenance/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
-/** Feeds the Raft core, unless the node has halted. `endsHeartbeat` marks a heartbeat's outcome, which rarely needs a turn. */
+/**
+ * Calls `feed` with the Raft core and requests a turn, unless the node has halted. `endsHeartbeat` means that the input
+ * is a heartbeat's reply or loss, for which an idle leader needs no turn.
+ */
 type Input = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
 export class Messenger {

@@ -137,7 +137,7 @@ export class Node {
       },
       () => {
         this.#input((raft) => raft.stalled());
-        // A stall discards the ticks that were slept through, so keep a CPU-starved process out of idle sleep.
+        // Ticks skipped while idle are lost in a process pause, so a CPU-starved node must not go idle.
         this.#housekeeping.recordActivity();
       },
       (lateTicks) => this.#ticksToSleep(lateTicks),

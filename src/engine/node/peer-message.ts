@@ -33,7 +33,7 @@ export interface SnapshotChunk {
   readonly info: SnapshotInfo;
   /** The position of `data` in the snapshot file, in bytes. */
   readonly offset: number;
-  /** At most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
+  /** The chunk's bytes, at most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
   readonly data: Uint8Array;
   /** Identifies the leader's process, whose history the receiver must have accepted (checks/history-guard.ts). */
   readonly runId?: number | undefined;
@@ -51,9 +51,15 @@ export interface SnapshotChunkReply {
 /** Asks the leader for a read index (dissertation §6.4, last paragraphs). */
 export interface ReadIndex {
   readonly kind: "readIndex";
-  /** Set by a follower that asks for reads which began before this request. Release 0.1 leaves it out. */
+  /**
+   * The id and term of the requesting follower, which count towards the leader's quorum for this read. Release 0.1
+   * omits the field.
+   */
   readonly asker?: ReadRequester;
-  /** The run id of the leader process whose history the sender has accepted. */
+  /**
+   * Identifies the leader process whose log the sender has found consistent with its own. Any other process refuses the
+   * request.
+   */
   readonly runId?: number | undefined;
 }
 
@@ -72,7 +78,7 @@ export interface ReadIndexReply {
 export interface HashState {
   readonly kind: "hashState";
   readonly index: LogIndex;
-  /** The number of the check round. A new round hashes again, even at the same index. */
+  /** The sequence number of the leader's corruption check. A new number makes the member hash again, even at the same index. */
   readonly round: number;
 }
 
@@ -94,7 +100,7 @@ export interface FetchValuesReply {
   readonly kind: "fetchValuesReply";
   /** The values in request order. A value is empty if the member has no intact copy. */
   readonly values: readonly Uint8Array[];
-  /** A file that may have one of the other values is unreadable, or is still being searched. */
+  /** Whether the member may yet find a requested value, because a file is unreadable or still being searched. */
   readonly mayHaveMore?: boolean;
   readonly revision: Revision;
   readonly compactedRevision: Revision;

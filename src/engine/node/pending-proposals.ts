@@ -48,7 +48,10 @@ export class PendingProposals<R> {
   readonly #maxBytes: number;
   #bytes = 0;
   #unknownCount = 0;
-  /** The last pending index at each of the latest ticks, oldest first. */
+  /**
+   * The index of the newest pending proposal at each recent tick, oldest first. It shows which proposals have timed
+   * out, without a timer for each.
+   */
   readonly #tickIndexes: LogIndex[] = [];
   /** How many of the oldest proposals have timed out. They still count against the limits, because their entries use memory. */
   #overdueCount = 0;

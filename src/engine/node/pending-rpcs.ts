@@ -19,7 +19,7 @@ export class PendingRpcs {
     this.#maxCount = maxCount;
   }
 
-  /** Calls `feed` with a new id, and resolves to the reply for this id. */
+  /** Allocates a request id and calls `feed`, which passes the request to the Raft core. Resolves to the core's reply. */
   ask(feed: (rpc: RpcId) => void): Promise<Reply> {
     return new Promise((resolve) => {
       const rpc = this.#next;
@@ -29,7 +29,10 @@ export class PendingRpcs {
     });
   }
 
-  /** Like `ask`, but not for snapshots. Rejects with RaftKvError "overloaded" when too many requests are pending. */
+  /**
+   * Passes a request to the core like `ask`, but rejects with RaftKvError "overloaded" when too many are pending. It
+   * must not be used for InstallSnapshot.
+   */
   askBounded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
     if (this.#pending.length < this.#maxCount) return this.ask(feed) as Promise<Reply & PeerReply>;
     return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));

@@ -5,8 +5,8 @@ import type { Storage } from "../storage/storage.ts";
 type WriteGroup = NonNullable<Batch["persist"]>;
 
 /**
- * Writes the core's groups to the storage in order, with one storage call at a time. Groups that come while the disk is busy
- * go into the next call together, so that one fsync serves all of them (group commit).
+ * Writes the Raft core's batches of entries and hard state to storage, in order and one call at a time. Batches that
+ * arrive while the disk is busy are merged, so that one fsync serves them all (group commit).
  */
 export class Persister {
   readonly #storage: Storage;

@@ -15,9 +15,9 @@
 import { LARGE_BATCH_FACTOR } from "../raft/options.ts";
 import type { Clock } from "../../base/clock.ts";
 
-/** A peer counts as near if a round trip takes at most this long. */
+/** A peer counts as near if a round trip takes at most this long. Messages to near peers are batched instead of pipelined. */
 const NEAR_ROUND_TRIP_MS = 5;
-/** How long a member counts as near after a quick reply. */
+/** How long a peer counts as near (low latency) after one quick reply. */
 const NEAR_MS = 500;
 
 /**
@@ -107,7 +107,10 @@ export class Pipeline {
     return !this.#waitsUntil(this.#sentAtMs + this.#intervalMs, nowMs);
   }
 
-  /** Returns whether a near peer was sent data too recently for another optional message. If so, schedules `wake`. */
+  /**
+   * Returns whether to delay a message that no commit depends on, because this low-latency peer was sent data very
+   * recently. If so, schedules a call of `wake`.
+   */
   isThrottled(): boolean {
     const nowMs = this.#clock.nowMs();
     return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#throttledUntilMs, nowMs);

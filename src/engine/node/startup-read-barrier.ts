@@ -18,9 +18,12 @@ import type { Timer } from "../../base/clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 
-/** How often the commit index is saved as a hint. After a crash, only entries up to the hint can prove a diverged history. */
+/**
+ * How often the commit index is saved to disk. After a crash, only entries up to the saved index are known to be
+ * committed, which the check for diverged logs relies on.
+ */
 const HINT_MS = 100;
-/** The log's end mark is fsynced with every tenth commit hint. */
+/** Only every tenth save of the commit index also fsyncs the marker that records where the log ends. */
 const HINTS_PER_SYNC = 10;
 /** The delay between two requests for a read index. */
 const RETRY_MS = 50;
@@ -35,7 +38,7 @@ export class StartupReadBarrier {
   #isReplaying = true;
   #nextRequestMs = -Infinity;
   #hintedIndex: LogIndex;
-  /** The timer of the next commit hint. It stays set until the hint is written. */
+  /** The timer for the next save of the commit index. It stays set until that write has finished. */
   #hintTimer: Timer | null = null;
   #hintsSinceSync = 0;
   #hinting = Promise.resolve();
@@ -61,7 +64,7 @@ export class StartupReadBarrier {
     return this.#replayed.promise;
   }
 
-  /** Tracks the log replay, and schedules read index requests and commit hints. Called during housekeeping. */
+  /** Tracks the log replay, and schedules read index requests and saves of the commit index. Called during housekeeping. */
   update(status: RaftStatus): void {
     const { machine } = this.#context;
     // Also stop waiting if a damaged value blocks the replay: members must open their ports to repair each other.

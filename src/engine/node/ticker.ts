@@ -30,8 +30,8 @@ export class Ticker {
   #stalledLast = false;
 
   /**
-   * Calls `onStall` after each stall. `ticksToSleep` returns how many ticks may pass before the next one must be counted. A timer that is
-   * late, but not stalled, adds at most `lateTicks`.
+   * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. Its
+   * argument is the number of ticks by which a timer can be late without counting as a pause.
    */
   constructor(
     clock: Clock,
@@ -76,7 +76,7 @@ export class Ticker {
     const tickMs = this.#tickMs;
     const nowMs = this.#clock.nowMs();
     const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
-    // Count the ticks already slept through as planned, so that they are not mistaken for a stall.
+    // Include the ticks already slept in the planned sleep, or the elapsed time would look like a pause of the process.
     const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#countedMs) / tickMs));
     this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#countedMs + this.#plannedTicks * tickMs;

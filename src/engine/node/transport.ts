@@ -3,7 +3,8 @@ import type { MemberId } from "../raft/entry.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 
 /**
- * "closed": the server had accepted the connection. "refused": its machine, or a proxy, reports that no process listens.
+ * How a connection to a peer has ended. "closed": the server had accepted the connection. "refused": its machine, or a
+ * proxy, reports that no process listens.
  * "failed": nothing is known, as after a timeout.
  */
 export type ConnectionEnd = "closed" | "refused" | "failed";

@@ -4,7 +4,7 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { smallIdOf } from "../../storage/member-ids.ts";
 
-/** Returns the id under which alarms in the log refer to a member: its small id, not the long one of etcd's API. */
+/** Returns the id by which alarms in the log refer to a member: its short numeric id, not the 64-bit id of etcd's API. */
 export function alarmMemberOf(id: MemberId): string {
   return String(smallIdOf(id));
 }

@@ -17,13 +17,13 @@ import { WHOLE_CLUSTER } from "../../kv/cluster-info.ts";
 const POLL_MS = 250;
 const IDLE_POLL_MS = 1000;
 /**
- * After the first hash arrives, other members get this long plus four times what it took, so a laggard cannot block the
- * round.
+ * After the first state hash arrives, the other members get this long plus four times what the first took. So a slow
+ * member cannot block the corruption check.
  */
 const HASH_TIMEOUT_MS = 10_000;
-/** How often a round is retried at once because a member had already passed its index. */
+/** How often a corruption check is retried at once because a member had already applied entries beyond the index to hash. */
 const MAX_REPEATS = 3;
-/** A request that only checks whether a member is running and has applied an entry. */
+/** A dummy hash request for index 0. Its reply shows whether a member is running and has applied any entry. */
 const PROBE: HashState = { kind: "hashState", index: 0, round: 0 };
 
 interface Round {
@@ -51,7 +51,8 @@ export class CorruptionCheck {
     this.#node = node;
     this.#hasher = hasher;
     this.#propose = propose;
-    // With periodic checks off, rounds still run on demand, to clear alarms that history-guard.ts has raised.
+    // With periodic checks off, state hashes are still compared on demand, to clear alarms that history-guard.ts has
+    // raised.
     this.#intervalMs = node.corruptCheckMs || Infinity;
     this.#dueMs = node.clock.nowMs() + this.#intervalMs;
   }
@@ -125,11 +126,11 @@ export class CorruptionCheck {
     const kind = new Set(hashes.values()).size > 1 ? "statesDiffer" : "statesEqual";
     onEvent({ kind, index, hashes: Array.from(hashes, ([id, hash]) => `${id}=${hash}`) });
     const changes = alarmChanges(index, hashes, raft.status().configuration, machine.clusterInfo.alarms);
-    // Failed proposals need no retry, because the next round computes the same changes.
+    // Failed proposals need no retry, because the next corruption check computes the same alarm changes.
     for (const change of changes) this.#propose({ kind: "clusterInfo", change, request: null, routed: null });
   }
 
-  /** Starts a round early if a member with an alarm is running again or was removed, so that its alarm clears promptly. */
+  /** Starts a corruption check early if a member with an alarm is running again or was removed, so that its alarm clears promptly. */
   #probeAlarmed(): void {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
@@ -139,7 +140,8 @@ export class CorruptionCheck {
       if (named === undefined || named.id === id) this.#dueMs = 0;
       else {
         transport.send(named.id, PROBE, (reply) => {
-          // A hash counts too: a member that was first probed at index 0 keeps returning that cached hash.
+          // A reply with a hash also shows that the member is running. If it was first asked while its state was empty,
+          // it keeps returning the hash that it cached then.
           if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;
         });
       }

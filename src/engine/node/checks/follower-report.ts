@@ -18,10 +18,13 @@ const RETRY_MS = 200;
 const UNANSWERED_MS = 2000;
 const SLOW_WRITE_MS = 500;
 
-/** The state of the probe calls to one term's leader. Times use FollowerReport's tick-based clock. */
+/**
+ * The state of the periodic test requests by which a follower checks that it can reach one term's leader. Times use
+ * FollowerReport's tick-based clock.
+ */
 interface LeaderProbes {
   readonly term: Term;
-  /** When the next call is due, or Infinity while one is in flight. */
+  /** When the next test request to the leader is due, or Infinity while one is in flight. */
   dueMs: number;
   /** When the oldest unanswered call was sent, or Infinity if there is none. */
   unansweredSinceMs: number;
@@ -67,8 +70,9 @@ export class FollowerReport {
     const calls = (this.#calls ??= { term, dueMs: this.#nowMs + CALL_EVERY_MS, unansweredSinceMs: Infinity });
     if (this.#nowMs < calls.dueMs) return;
     calls.dueMs = Infinity;
-    // ReadIndex is the cheapest probe if the leader needs no heartbeat round for it. After a failure, use "versions":
-    // every release answers it without waiting for its disk or state machine, so its failure is conclusive.
+    // Test the connection with ReadIndex if this follower and the leader form a majority, because the leader can then
+    // answer without heartbeats. After a failure, use "versions": every release answers it without waiting for its disk
+    // or state machine, so no answer means that the leader is unreachable.
     const voters = votersOf(configuration);
     const isCheap =
       calls.unansweredSinceMs === Infinity &&

@@ -23,13 +23,16 @@ import type { Transport } from "../transport.ts";
 import { alarmMemberOf } from "./corruption-alarms.ts";
 import { areForked, contradicts, HistoryReader } from "./log-history.ts";
 
-/** How long a contradiction is reported after its last message. */
+/** A peer counts as having a diverged log for this long after its last message that showed the divergence. */
 const CONFLICT_EXPIRY_MS = 10_000;
 
 type ReplyCallback = (reply: PeerReply | null) => void;
 
 export class HistoryGuard {
-  /** Wraps the node's transport, to add the history and run id to outgoing requests. */
+  /**
+   * Wraps the node's transport. It adds a summary of this member's log and the id of this process to outgoing requests,
+   * so that peers can detect diverged logs.
+   */
   readonly transport: Transport;
   readonly #node: NodeContext;
   readonly #execute: (command: Command) => Promise<CommandOutcome>;
@@ -37,7 +40,7 @@ export class HistoryGuard {
   /** Distinguishes this process from other runs of the member, which may lead the same term after a disk rollback. */
   readonly #runId: number;
   #accepted: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
-  /** The term in which each follower has accepted this leader. */
+  /** The term in which each follower has confirmed that its log is consistent with this leader's. */
   readonly #acceptedBy = new Map<MemberId, Term>();
   /** The log checksum of each diverged member whose alarm is committed. It is undefined while the alarm is in flight. */
   readonly #divergedChecksums = new Map<MemberId, number | undefined>();

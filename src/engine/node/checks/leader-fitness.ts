@@ -21,7 +21,10 @@ import type { LeaderFault } from "../node-event.ts";
 const CHECK_EVERY_MS = 100;
 /** How long replication may stall before the leader steps down. With an election of up to 2 s, service resumes within 5 s. */
 const STALL_TIMEOUT_MS = 2500;
-/** A leader that has had no fault for this many stall timeouts counts as healthy, which ends the cooldown. */
+/**
+ * After a leader has served without a fault for this many times the replication stall timeout, this member's cooldown
+ * between two step-downs ends early.
+ */
 const HEALTHY_AFTER_TIMEOUTS = 2;
 /** The cooldown between two step-downs, in stall timeouts: a minute, unless the election timeout is raised. */
 const COOLDOWN_TIMEOUTS = 24;
@@ -35,7 +38,7 @@ interface ReplicationWait {
 type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake">;
 
 export class LeaderFitness {
-  /** What this server reports as a follower. */
+  /** The health information that this server sends to its leader while it is a follower. */
   readonly report: FollowerReport;
   readonly #parts: Parts;
   readonly #stallTimeoutMs: number;

@@ -20,7 +20,7 @@ const RETRY_MS = 1000;
 interface WatchedLeader {
   readonly id: MemberId;
   readonly term: Term;
-  /** Closes the connection; null: there is none. */
+  /** Closes the idle connection that monitors the leader. It is null while no connection is open. */
   close: (() => void) | null;
   openedTick: number;
   closedTick: number;
@@ -29,7 +29,7 @@ interface WatchedLeader {
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
   readonly transport: Pick<Transport, "hold" | "send">;
-  /** Counts the ticks that an idle node has slept through, and keeps it awake. */
+  /** Runs the ticks that the node has skipped while it was idle, and requests a turn. */
   readonly catchUp: () => void;
 }
 

@@ -11,7 +11,7 @@ const MAX_TERMS = 256;
 /** Builds this member's log summary, by extending the applied state's lineage over the unapplied entries. */
 export class HistoryReader {
   readonly #node: Pick<NodeContext, "raft" | "machine">;
-  /** Caches the lineage of the unapplied entries, so that each is read only once. */
+  /** Caches the lineage (running checksum) over the unapplied entries, so that each entry is read only once. */
   #tail: { readonly index: LogIndex; readonly term: Term | null; readonly recorder: LineageRecorder } | null =
     null;
 
@@ -69,7 +69,7 @@ export function areForked(a: LogHistory, b: LogHistory): boolean {
 
 /**
  * Returns whether a member must not follow a leader: their logs are forked, or the leader lacks entries that are committed or of its
- * own term. That proves a loss only if the leader's history was read last, because its log grows.
+ * own term. Missing entries prove data loss only if the leader's summary is newer than the member's, because the leader's log keeps growing.
  */
 export function contradicts(member: LogHistory, leader: LogHistory): boolean {
   if (areForked(member, leader)) return true;

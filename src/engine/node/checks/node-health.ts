@@ -3,7 +3,10 @@ import type { NodeContext } from "../node-parts.ts";
 import type { Proposer } from "../proposer.ts";
 import type { MemberId } from "../../raft/entry.ts";
 
-/** What hangs: this server's disk, or a write of this leader that no majority saves. */
+/**
+ * The cause of a stall: "disk" if a write to this server's disk hangs, or "commit" if this leader cannot get an entry
+ * committed.
+ */
 export type Stall = "disk" | "commit";
 
 export class NodeHealth {
@@ -38,7 +41,7 @@ export class NodeHealth {
     return this.#proposer.writes.hasOverdue ? "commit" : null;
   }
 
-  /** How many values are damaged, and have no copy here yet. */
+  /** The number of damaged values for which no intact copy has arrived yet. */
   get damagedValues(): number {
     return this.#context.machine.store.segments.damaged.missing.size;
   }

@@ -9,7 +9,10 @@ import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { Transport } from "../transport.ts";
 
-/** The delay after startup, which lets a member find out that it is a duplicate, or that its cluster was replaced. */
+/**
+ * No early election starts for this long after startup, so that the member can first find out whether it is a duplicate
+ * or its cluster was replaced.
+ */
 const START_MS = 150;
 
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
@@ -23,7 +26,10 @@ export class PeerReconnectWatch {
   #hasVoted: boolean;
   /** The number of reachable peers at the last poll. Infinity if there was a leader or a candidate. */
   #reachablePeers = 0;
-  /** Whether this member may preempt another candidate. Once per leaderless period, or slow disks could cause a livelock. */
+  /**
+   * Whether this member may campaign early while another candidate's election is undecided. It may do so once per
+   * leaderless period, because with slow disks, candidates could otherwise interrupt each other forever.
+   */
   #mayPreemptCandidate = true;
   #waitTicks: number;
 

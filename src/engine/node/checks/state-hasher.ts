@@ -3,7 +3,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, HashStateReply } from "../peer-message.ts";
 
-/** How long `hashWithoutKeys` waits for its entry. */
+/** How long `hashWithoutKeys` waits for the requested log index to be applied. */
 const WAIT_MS = 250;
 
 export interface IndexedHash {
@@ -79,8 +79,9 @@ export class StateHasher {
   }
 
   /**
-   * Returns whether, according to an alarm, the majority had another hash than this process at the same index. The
-   * member that the alarm names does not matter: its replacement has the same id, and applies the same alarm.
+   * Returns whether a CORRUPT alarm records a majority hash that differs from this process's hash at the same index.
+   * The alarm's member id is ignored, because a healthy replacement of the corrupt member has the same id and applies
+   * the same alarm.
    */
   differsFromMajority(): boolean {
     const last = this.#last;

@@ -10,7 +10,10 @@ import type { RaftStatus } from "../../raft/raft.ts";
 import type { Clock } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-/** How far the leader's clock may be from the median. A delayed reply makes a follower's clock seem behind. */
+/**
+ * If the leader's wall clock is further than this from the voters' median, the median is used. The margin allows for
+ * delayed replies, which make a follower's clock seem behind.
+ */
 const TOLERANCE_MS = 2000;
 /** Changes of a peer's clock offset below this are ignored as noise. */
 const JITTER_MS = 10;
@@ -24,7 +27,10 @@ export class TimeOfDay {
   readonly #node: Context;
   /** The offset of each peer's wall clock from this member's monotonic clock. */
   readonly #offsets = new Map<MemberId, number>();
-  /** This member's clock is the median if its offset is between these. */
+  /**
+   * The wall-clock offsets of the two peers around the median. If this member's offset lies between them, its own clock
+   * is the median.
+   */
   #lowest = -Infinity;
   #highest = Infinity;
   /** The configuration for which the median was last computed. */

@@ -14,7 +14,10 @@ import type { NodeContext } from "../node-parts.ts";
 import type { VersionsReply } from "../peer-message.ts";
 
 const PAUSE_MS = 250;
-/** A round that takes longer is discarded, because its first answers may be outdated. */
+/**
+ * A poll of the members' versions is discarded if it takes longer than this, because a member may have been downgraded
+ * since it answered.
+ */
 const MAX_ROUND_MS = 2000;
 
 export class VersionCheck {
@@ -24,7 +27,7 @@ export class VersionCheck {
   #notBeforeMs = 0;
   #hasLeaderAnswered = false;
   #loggedVersion: number;
-  /** The commit index in the previous round. */
+  /** The commit index at the previous version poll. A member that has not applied it counts as lagging. */
   #earlierCommit: LogIndex = 0;
 
   constructor(node: NodeContext, propose: (command: Command) => Promise<unknown>) {
@@ -49,7 +52,10 @@ export class VersionCheck {
     return error !== null;
   }
 
-  /** Polls the leader or the members when that is due. Called during housekeeping. */
+  /**
+   * Polls versions when that is due: a follower asks the leader for the cluster version, and a leader asks all members
+   * which version they support.
+   */
   update(status: RaftStatus): void {
     const { machine, onEvent } = this.#node;
     const { version } = machine.clusterInfo;

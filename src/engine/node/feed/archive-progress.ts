@@ -3,20 +3,26 @@ import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../../../base/clock.ts";
 
-/** After this long without a report, an agent stops holding back the log, as soon as another agent of its archive reports. */
+/**
+ * After this long without a progress report, log files are no longer kept for a backup agent, provided that another
+ * agent reports on the same archive.
+ */
 const AGENT_SILENCE_MS = 30_000;
-/** If several agents report on one archive within this time, the worst status counts. */
+/** If several backup agents send progress reports for one archive within this time, the worst status counts. */
 const CONCURRENT_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
-/** An archive name with this prefix is only a marker: an operator has accepted the loss of the history named after it. */
+/**
+ * An entry in the list of archives with this prefix is not an archive. It records that an operator has accepted the
+ * loss of the history that the rest of the name identifies.
+ */
 export const ACCEPTED_LOSS = "accepted-loss:";
 
 /** The resolution of the archive lag. Beyond MAX_PERIODS periods of unarchived writes, the lag may be overestimated. */
 const PERIOD_MS = 100;
 const MAX_PERIODS = 1024;
 
-/** What an agent tells the members: see ReportArchivedArgs in raft.proto. */
+/** The progress report that a backup agent sends to the members (ReportArchivedArgs in raft.proto). */
 export interface ArchiveReport {
   readonly agentId: string;
   readonly archivedIndex: LogIndex;
@@ -31,7 +37,7 @@ export interface ArchiveReport {
   readonly lostHistory?: string;
 }
 
-/** See ArchiveStatus in raft.proto. */
+/** The lag and health of one backup archive, as this member sees them (ArchiveStatus in raft.proto). */
 export interface ArchiveStatus {
   readonly name: string;
   readonly lagMs: number;
@@ -152,8 +158,8 @@ export class ArchiveProgress {
     );
     this.#reports = [...others, timed].slice(-MAX_AGENTS);
     const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
-    // Agents of release 0.3 report under the name "". If a new archive appears after they fall silent, it is their
-    // upgrade.
+    // Backup agents of release 0.3 report under the archive name "". If they fall silent and a named archive appears,
+    // assume that they were upgraded, and drop the unnamed archive.
     const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
     if (
       (this.#archives.get(name)?.knownMs ?? atMs) >= unnamedMs &&
@@ -171,7 +177,8 @@ export class ArchiveProgress {
     if (sure.length === 0) return true;
     archive.gaps = sure.find(({ gaps }) => gaps !== undefined)?.gaps;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
-    // An agent that has just started may be behind another one, without any loss.
+    // A backup agent that has just started may report a lower index than another agent. That does not mean that the
+    // archive has lost entries.
     const isConfirmed = sure.some(({ archivedIndex }) => archivedIndex >= archive.archivedIndex);
     if (lowest < archive.archivedIndex && isConfirmed && lowest > 0 && !archive.report.fault) return true;
     if (lowest < archive.archivedIndex) archive.periods = this.#allWrites();

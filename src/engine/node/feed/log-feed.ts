@@ -13,10 +13,10 @@ import { THRESHOLDS } from "../../kv/store/tuning.ts";
 import { samplesSinceLoad, type LineageSample } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
-/** The number of LogMarks kept, which covers 2 GiB of log. */
+/** The number of state summaries kept. With one per 512 KiB of entries, they cover 2 GiB of log. */
 const MAX_MARKS = 4096;
 
-/** The state after an entry. `timeMs` is the latest time of an entry; 0 if none has one. */
+/** A summary of the state machine after one log entry. `timeMs` is the latest entry timestamp, or 0 if no entry has one. */
 export interface LogMark {
   readonly index: LogIndex;
   readonly revision: Revision;
@@ -28,7 +28,7 @@ export interface LogMark {
 
 export interface FeedBatch {
   readonly entries: readonly Entry[];
-  /** The state after the last entry, or null if it was not recorded. A later batch then has a mark. */
+  /** A summary of the state after the batch's last entry, or null if none was recorded there. A later batch then carries one. */
   readonly mark: LogMark | null;
 }
 
@@ -77,7 +77,7 @@ export class LogFeed {
     return isStandby && standby?.loads === 0;
   }
 
-  /** Records an applied entry, and adds a mark after each batch's worth of bytes. */
+  /** Accounts for an applied entry, and saves a summary of the state after every `feedMarkBytes` of entries. */
   applied(entry: Entry, command: Command | null): void {
     if (command !== null && isUserWrite(command)) this.#writeIndex = entry.index;
     this.#appliedTimeMs = this.#node.machine.timeMs;
@@ -102,7 +102,7 @@ export class LogFeed {
     if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
   }
 
-  /** Remembers the present state for `markAt`. Called for each snapshot, too. */
+  /** Saves a summary of the current state, which `markAt` can later return. It is also called for each snapshot. */
   mark(): void {
     this.#appliedTimeMs = this.currentMark.timeMs;
     this.#unmarkedBytes = 0;
@@ -194,7 +194,7 @@ export class LogFeed {
     for (const wake of this.#waiters) wake();
   }
 
-  /** Returns the first mark at `index` or after it, or else the present one. */
+  /** Returns the first saved state summary at or after `index`, or else a summary of the current state. */
   #markFrom(index: LogIndex): LogMark {
     const marks = this.#marks;
     return marks[firstWhere(0, marks.length, (at) => (marks[at]?.index ?? 0) >= index)] ?? this.currentMark;

@@ -71,14 +71,14 @@ export class Capacity {
       free === null ? null : { segments: segments.size + free, history: history.byteLength + free };
   }
 
-  /** The limit of the index. Half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
+  /** The memory limit of the key index. By default it is about half of the memory, because a follower that receives a snapshot has two indexes for a moment. */
   get maxIndexBytes(): number {
     const memory = this.#resources?.memoryBytes ?? Infinity;
     const fitting = Math.floor(Math.max(memory / 8, (memory - RESERVED_MEMORY_BYTES) / 2));
     return Math.min(this.#config.space.maxIndexBytes ?? fitting, MAX_INDEX_BYTES);
   }
 
-  /** The configured quota, or else the available disk space, because etcd's alerts divide by this number. */
+  /** The configured quota, or else the available disk space, because etcd's Prometheus alerts divide by the quota metric and need a real value. */
   get quotaBytes(): number {
     return this.#config.space.quotaBytes ?? this.#diskCapacity?.segments ?? Number.MAX_SAFE_INTEGER;
   }
@@ -97,8 +97,8 @@ export class Capacity {
   }
 
   /**
-   * Returns whether the quota admits a standby step. History can be compacted and a load replaces all keys, so neither
-   * counts.
+   * Returns whether a standby's storage quota allows a replication command. History does not count, because it can be
+   * compacted. A full copy is always allowed, because it replaces all keys.
    */
   fitsQuota({ action }: StandbyStep): boolean {
     return action !== "apply" || this.standbyFreeQuotaBytes >= 0;
@@ -175,8 +175,8 @@ export class Capacity {
   }
 
   /**
-   * Returns the memory of the index without the keys that the last revision has deleted. No compaction frees those before there is
-   * a later revision, which a store without keys could never get.
+   * Estimates the index memory without the keys deleted by the latest revision. Compaction can free those only after a
+   * later write. If they counted, a full store whose keys were all deleted would refuse that write forever.
    */
   #indexBytesWithoutLastDeletion(): number {
     const { history, versions, revision, memoryBytes } = this.#machine.store;

@@ -22,7 +22,10 @@ const COMPACTED_SHARE = 1 / 32;
 
 /** The index memory used by one change. */
 export const CHANGE_BYTES = 72;
-/** Above this fraction of the index's memory limit, history is compacted, down to MIN_HISTORY_SHARE for watches. */
+/**
+ * History is compacted when the index uses more than this fraction of its memory limit. History may always use the
+ * fraction `MIN_HISTORY_SHARE`, so that watches keep working.
+ */
 const COMPACTING_SHARE = 0.9;
 const MIN_HISTORY_SHARE = 0.05;
 
@@ -78,7 +81,10 @@ export class Compactor implements HistoryOptions {
     return Math.max(this.#capacity.usedShare, this.#machine.store.history.byteLength / availableBytes);
   }
 
-  /** Runs until the node halts. The first periodic compaction comes a whole period later. */
+  /**
+   * Starts automatic compaction, which runs until the node halts. The first time-based compaction comes a whole
+   * retention period later.
+   */
   start(node: CompactingNode, clock: Clock): void {
     node.observe({ afterTurn: () => this.#enforceLimits(node), halted: () => this.#timer?.cancel() });
     const { retention } = this.#config;
@@ -123,7 +129,7 @@ export class Compactor implements HistoryOptions {
   #oldestKept(retention: AutoCompactionRetention, atMs: number): Revision {
     const { revision } = this.#machine;
     if (retention.mode === "revision") return revision - retention.revisions;
-    // The load of a standby can set the revision back.
+    // On a standby, a full copy of the source can lower the revision, which invalidates the samples.
     if (revision < (this.#revisionSamples.at(-1)?.revision ?? 0)) this.#revisionSamples.length = 0;
     this.#revisionSamples.push({ atMs, revision });
     const due = this.#revisionSamples.findLastIndex((each) => each.atMs <= atMs - retention.ms);

@@ -41,7 +41,10 @@ export class DiskAdmission {
   /** The follower with the most free space, if a majority could continue without this leader's disk. */
   #successor: MemberId | null = null;
   #nextTransferMs = 0;
-  /** The bytes that small writes have taken from the reserve. Counted here because full followers only report 0 free bytes. */
+  /**
+   * The bytes that small writes have taken from the emergency disk reserve. The leader counts them itself, because
+   * followers with full disks only report 0 free bytes.
+   */
   #updatedBytes = 0;
   #nextCompactorMs = 0;
 
@@ -71,7 +74,10 @@ export class DiskAdmission {
     this.#transfer(this.#successor);
   }
 
-  /** Returns why a command is not proposed now; null if it may be. After "overloaded", its member sends it again. */
+  /**
+   * Returns why a lack of disk space prevents proposing a command, or null if it may be proposed. After "overloaded",
+   * the forwarding member retries.
+   */
   refusalOf(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;
     const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityBytes);
@@ -87,7 +93,10 @@ export class DiskAdmission {
     return this.#drawsOnReserve(decoded, command.length) ? null : "diskFull";
   }
 
-  /** Returns whether a command is a small put for which the reserve has space, and counts it if so. */
+  /**
+   * Returns whether a command is a small put that may use the emergency disk reserve. If so, deducts its size from the
+   * allowance for such puts.
+   */
   #drawsOnReserve(command: Command, bytes: number): boolean {
     const { machine, diskSpace, clock } = this.#node;
     const { store } = machine;

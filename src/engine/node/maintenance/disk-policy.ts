@@ -9,15 +9,18 @@ const MIB = 1024 * 1024;
 export const WRITE_AMPLIFICATION = 2;
 /** Below this much available space, files are reclaimed early. It is about what a member writes between two checkpoints. */
 export const EARLY_RECLAIM_BYTES = 256 * MIB;
-/** Writes in flight may use only this fraction of the available space, because followers' reports lag behind the log. */
+/**
+ * Writes in flight may use only this fraction of the available disk space, because the free space that followers report
+ * does not include the latest entries.
+ */
 export const IN_FLIGHT_SHARE = 1 / 4;
 /** The free space that followers need to take over, so that leadership does not circle among equally full disks. */
 export const SUCCESSOR_BYTES = 8 * MIB;
-/** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may use the reserve. */
+/** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may therefore use the emergency disk reserve when the disk is full. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
-/** New keys up to this size may also use the reserve, so that a briefly full disk rejects few writes. */
+/** New keys up to this size may also use the emergency disk reserve, so that a briefly full disk rejects few writes. */
 export const SMALL_ADDITION_BYTES = 1024;
-/** This fraction of the reserve's allowance for small writes is kept for updates of existing keys. */
+/** Small writes may use a part of the emergency disk reserve. This fraction of that part is kept for updates of existing keys. */
 export const UPDATES_ONLY_SHARE = 3 / 4;
 /** The history may always be this large, so that a disk which another program has filled does not end the watches. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
@@ -26,7 +29,10 @@ export const DAMAGED_COPY_SHARE = 0.1;
 /** With less free space, `raftkv check` warns. */
 export const LOW_DISK_BYTES = 16 * MIB;
 
-/** The part of the reserve for the log, the state file, and the ends of segments that are still in memory. */
+/**
+ * The fixed part of the emergency disk reserve, in units of `unitBytes`. It covers the log, the state file, and segment
+ * data that is still buffered in memory.
+ */
 const BASE_UNITS = 2;
 const MAX_CLEANUP_BYTES = 256 * MIB;
 /** Space left free in addition to the reserve, so that ordinary writes do not draw on it. */
@@ -38,9 +44,9 @@ const AMPLE_UNITS = 5;
 export interface DiskMeasurement {
   /** The free disk space, or Infinity if the file system reports no size. */
   readonly freeBytes: number;
-  /** The present size of the reserve. */
+  /** The current size of the reserve file, which holds disk space for deleting and compacting on a full disk. */
   readonly heldBytes: number;
-  /** The unit of the reserve: 1 MiB on a real disk. */
+  /** The granularity in which the reserve file is sized: 1 MiB on a real disk. */
   readonly unitBytes: number;
   readonly segmentBytes: number;
   readonly largestSegmentBytes: number;
@@ -53,7 +59,7 @@ export interface DiskBudget {
   readonly reserveBytes: number;
   readonly fittingBytes: number;
   readonly availableBytes: number;
-  /** The space that small updates may still use. */
+  /** The bytes of the emergency disk reserve that small writes may still use. */
   readonly updateBytes: number;
   readonly isShort: boolean;
 }

@@ -11,11 +11,11 @@ export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
   availableBytes = Infinity;
   isShort = false;
-  /** What is left of the part of the reserve that small updates may use. Set by reserve-keeper.ts. */
+  /** The bytes of the emergency disk reserve that small writes may still use. Set by reserve-keeper.ts. */
   updateBytes = Infinity;
   /** Whether the last attempt to store a leader's snapshot failed for lack of space. Set by snapshot-receiver.ts. */
   hasRefusedSnapshot = false;
-  /** Gets each measurement of reserve-keeper.ts. null: the file system reports no size. */
+  /** Called with the free disk space after each measurement, or with null if the file system reports no size. */
   onMeasured: (freeBytes: number | null) => void = () => {};
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};

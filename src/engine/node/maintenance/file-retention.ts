@@ -30,10 +30,16 @@ const DATA_SHARE = 1 / 4;
 /** A follower up to this many checkpoints behind catches up from the log, even if a snapshot would be smaller. */
 const CATCH_UP_CHECKPOINTS = 4;
 
-/** Repairs may hold only this fraction of the budget, so that lasting damage does not displace the archives' files. */
+/**
+ * Old log files kept to repair values may use only this fraction of the disk space for held files, so that lasting
+ * damage does not displace the files that backups need.
+ */
 const REPAIR_SHARE = 1 / 2;
 
-/** Files held for external directory copies get little of the budget and free space, because no copy may be running. */
+/**
+ * Replaced files are kept briefly in case a tool is copying the data directory. Usually none is, so they get only these
+ * fractions of the limit for held files and of the free disk space.
+ */
 const COPY_SHARE = 1 / 4;
 const COPY_FREE_SHARE = 1 / 16;
 const COPIED_BYTES_PER_MS = 20_000;
@@ -54,9 +60,9 @@ export class FileRetention implements RetentionPolicy {
   readonly #options: HoldOptions;
   readonly #files: ReplacedFiles;
   readonly #archives: ArchiveProgress;
-  /** The entry from which each holder needed the log when it last lost a file. */
+  /** For each follower, archive or repair whose log files were deleted too early, the first log index that it needed then. */
   readonly #dropped = new Map<string, LogIndex>();
-  /** The values of the entries up to here were read back from the segments. */
+  /** The log index up to which values have been verified by reading them back from the segment files. */
   #readBackIndex: LogIndex = 0;
   #isReadBackDue = false;
   #timer: Timer | null = null;
@@ -86,8 +92,9 @@ export class FileRetention implements RetentionPolicy {
       budgetBytes,
     );
     for (const hold of dropped) this.#report(hold, budgetBytes);
-    // Verify segments as late as possible, so that the log can repair any damage up to its deletion. But unverified log
-    // files have priority in the budget, so verify before they crowd out new files.
+    // Verify segment files as late as possible, just before the log files that could repair them are deleted. But those
+    // log files take priority over other held files, so verify earlier if they use too much of the disk space for held
+    // files.
     const unchecked = files.filter((file) => file.lastIndex > this.#readBackIndex);
     const withoutRepair = applyRetentionRule(files, others, budgetBytes);
     this.#isReadBackDue =
@@ -104,7 +111,7 @@ export class FileRetention implements RetentionPolicy {
       this.#files.sweep().catch(this.#node.fail);
   }
 
-  /** Releases the holds for directory copies, and resolves when this object no longer uses the storage. */
+  /** Deletes the files kept for tools that copy the data directory, and resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#timer?.cancel();
@@ -127,7 +134,10 @@ export class FileRetention implements RetentionPolicy {
     return Math.min(availableBytes, Math.max(this.#options.budgetBytes, DATA_SHARE * this.#dataBytes));
   }
 
-  /** Returns the holds for value repair. They keep the oldest log files, which most likely predate the damage. */
+  /**
+   * Returns which old log files to keep for repairing damaged values. The oldest are preferred, because they most
+   * likely predate the damage.
+   */
   #repairHolds(budgetBytes: number): readonly Hold[] {
     // The only voter has no other copy, so its repair comes before any archive.
     const maxBytes = this.#isOnlyVoter ? Infinity : REPAIR_SHARE * budgetBytes;
@@ -137,7 +147,10 @@ export class FileRetention implements RetentionPolicy {
     return [logHold("the check of new segments", this.#readBackIndex + 1, Infinity, "oldest")];
   }
 
-  /** Returns the holds of archives and followers. Those with a known position come first, and the rest keep the newest files. */
+  /**
+   * Returns which old log files to keep for backup archives and followers. Readers whose log position is known have
+   * priority. For the others, the newest files are kept.
+   */
   #readerHolds(): readonly Hold[] {
     const { raft } = this.#node;
     const known: Hold[] = [];
@@ -153,7 +166,7 @@ export class FileRetention implements RetentionPolicy {
     }
     // Without a leader, keep the log: this member may be elected, or may not have replayed the list of archives yet.
     if (raft.leaderId === null) unknown.push(logHold(null, 1, Infinity, "newest"));
-    // Once the first file of a hold is gone, the later ones are of no use to it.
+    // A reader needs the log without gaps, so keep nothing for one whose first needed file is already deleted.
     return [...known.filter((hold) => !this.#hasLostFile(hold)), ...unknown];
   }
 

@@ -6,10 +6,16 @@ import type { Pins, Pressure } from "../../kv/store/pins.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
-/** The usage of quota, memory or disk at which pins are evicted: above the compaction threshold, below etcd's alert. */
+/**
+ * Slow readers are cancelled when the store uses this fraction of its quota, memory or disk. It is above the threshold
+ * for automatic compaction, and below that of etcd's quota alert.
+ */
 const NEAR_SHARE = 0.92;
 
-/** A pinned store may use up this fraction of its remaining space, so a nearly full store can still serve large responses. */
+/**
+ * While a reader's pin blocks freeing, the store may use up this fraction of its remaining space before the reader is
+ * cancelled. So a nearly full store can still serve large responses.
+ */
 const FREE_SPACE_SHARE = 1 / 4;
 
 /**

@@ -22,10 +22,10 @@ export class StoreMaintenance {
   readonly #node: NodeContext;
   /** The segments of replaced stores, kept until their last readers finish. */
   #retired: SegmentSet[] = [];
-  /** The segments of the store that a standby's load is building. */
+  /** The segments of the store that a standby is building from a full copy of its source. */
   #next: SegmentSet | null = null;
   #spilling: Promise<void> | null = null;
-  /** The store's `copiedBytes` when `#spilling` began. */
+  /** The store's count of bytes copied by `ignore_value` puts when the current segment write began. */
   #copiedBeforeSpill = 0;
   #writingBack: Promise<void> | null = null;
   /** While set, `#retry` suspends segment writes, and `#pause` suspends garbage collection. */
@@ -76,7 +76,10 @@ export class StoreMaintenance {
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Whether applying must wait for segment writes, so that a standby's load or copied values do not pile up in memory. */
+  /**
+   * Whether applying entries must wait for segment writes. Otherwise a standby's full copy, or values copied by
+   * `ignore_value` puts, would pile up in memory.
+   */
   get isBehind(): boolean {
     if (this.#hasManyCopies) return true;
     return (
@@ -85,7 +88,10 @@ export class StoreMaintenance {
     );
   }
 
-  /** Whether too many copied values await writing. False between retries on a full disk, as later entries may free space. */
+  /**
+   * Whether `ignore_value` puts have copied too many bytes during the current segment write. It is false between
+   * retries on a full disk, because later entries may free space.
+   */
   get #hasManyCopies(): boolean {
     if (this.#spilling === null) return false;
     const { counts, segments } = this.#node.machine.store;
@@ -104,7 +110,10 @@ export class StoreMaintenance {
     if (segments.hasRetired) this.#retired.push(segments);
   }
 
-  /** Retires the store of a load that was refused, or overtaken by a snapshot. */
+  /**
+   * Tracks the store that a standby builds from a full copy. Releases its segments if the copy was refused, or
+   * superseded by a snapshot.
+   */
   #followNextStore(): void {
     const { store, nextStore } = this.#node.machine;
     const next = nextStore?.segments ?? null;
@@ -129,7 +138,8 @@ export class StoreMaintenance {
       await storage.spill(segments);
       if (!this.#isStopped) this.#writingBack ??= this.#writeBack(segments);
     } catch (error) {
-      // The values stay in memory. They cannot grow far: the log needs the same disk.
+      // The unwritten values stay in memory. Few more can accumulate, because the full disk also blocks appends to the
+      // log.
       if (this.#isTemporary(error))
         this.#retry = clock.setTimer(RETRY_MS, () => {
           this.#retry = null;

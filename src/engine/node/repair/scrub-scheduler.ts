@@ -10,7 +10,10 @@ import type { NodeContext } from "../node-parts.ts";
 
 /** The pause between two scrubbed chunks, which limits scrubbing to 4 MB/s. */
 const PAUSE_MS = 250;
-/** Other files are scrubbed in smaller chunks, so a shorter pause gives the same rate. */
+/**
+ * The pause for files other than segments. They are scrubbed in smaller chunks, so a shorter pause gives the same bytes
+ * per second.
+ */
 const FILE_PAUSE_MS = PAUSE_MS / 8;
 /** The pause between two passes is REST_FACTOR times the last pass's duration, and at least MIN_REST_MS. */
 const MIN_REST_MS = 10_000;

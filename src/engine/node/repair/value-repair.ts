@@ -30,7 +30,10 @@ const RETRY_MS = 100;
 const OVERDUE_RETRY_MS = 500;
 const LOST_RETRY_MS = 5000;
 const OVERDUE_MS = 5000;
-/** Stop waiting for a lagging member that applies nothing for this long: it needs a snapshot, which the damage may block. */
+/**
+ * A lagging member may get a copy of the damaged value by applying more entries. Stop waiting for that if it applies
+ * nothing for this long: it then needs a snapshot, which the damage may block.
+ */
 const STANDSTILL_MS = 10_000;
 
 const BLOCKED_ADVICE =
@@ -66,7 +69,7 @@ export class ValueRepair {
   /** What each member had applied at its last answer, and since when. */
   readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
   #round: readonly DamagedValue[] | null = null;
-  /** The last value that was reported to block the log. */
+  /** The last lost value that was logged as blocking the state machine. It is remembered so that it is logged only once. */
   #blocking: DamagedValue | null = null;
   #timer: Timer | null = null;
   #isStopped = false;
@@ -155,7 +158,10 @@ export class ValueRepair {
     return batch;
   }
 
-  /** Asks all members in parallel, so that one that is down does not delay the repair. */
+  /**
+   * Requests copies of the damaged values from all other members in parallel, so that a member that is down does not
+   * delay the repair.
+   */
   #ask(batch: readonly DamagedValue[]): void {
     const { raft, transport, machine, wake } = this.#node;
     const { segments } = machine.store;
@@ -199,7 +205,7 @@ export class ValueRepair {
   }
 
   /**
-   * Updates a value's repair state after a round found no copy. `isComplete` means that all members answered, and
+   * Updates a value's repair state after no member has sent a copy. `isComplete` means that all members answered, and
    * `mayExist` that one of them has unread files that may hold a copy.
    */
   #handleNoCopy(
@@ -239,17 +245,19 @@ export class ValueRepair {
       onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
     }
     if (ahead.length === 0) return;
-    // Do not wait for a member that is down: it may never return, and a majority can supply the state.
+    // Stop this node, so that it can be rebuilt from a majority that has applied the entry. Do not wait for a copy from
+    // a member that is down, because it may never return.
     const voters = votersOf(raft.status().configuration);
     if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }
 
-  /** Returns whether asking the member again is pointless after this reply without the value. */
+  /** Returns whether a member's reply without the value is conclusive, so that waiting and asking again cannot help. */
   #isFinal(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)
       return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= STANDSTILL_MS;
-    // A compaction that is still to be applied here may free the version.
+    // If the peer has compacted further, keep waiting: the same compaction may discard the damaged version here. It
+    // cannot be applied while an entry is blocked, though.
     return reply.compactedRevision <= machine.store.compactedRevision || machine.blockingValue !== null;
   }
 }

@@ -40,7 +40,7 @@ export class SnapshotReceiver {
   /** Passes a request to the core, and resolves to the core's reply. */
   readonly #askCore: (request: InstallSnapshot) => Promise<Reply>;
   readonly #waits = new CancellableWaits();
-  /** The last step in the queue. Never rejects. */
+  /** The tail of the promise chain that handles snapshot chunks one at a time. It never rejects. */
   #lastStep: Promise<unknown> = Promise.resolve();
   #waitingChunks = 0;
   #incoming: Incoming | null = null;

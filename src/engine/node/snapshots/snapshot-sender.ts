@@ -100,7 +100,7 @@ export class SnapshotSender {
     }
   }
 
-  /** Sends the snapshot whose files are complete, but which the state file cannot name while the disk is full. */
+  /** Sends a snapshot that is fully written but not yet activated, because activating it needs a write to the full disk. */
   async #sendPrepared(transfer: Transfer): Promise<InstallSnapshotReply | null> {
     const source = await this.#node.storage.openPreparedSnapshot();
     if (source === null) return null;

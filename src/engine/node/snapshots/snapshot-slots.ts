@@ -9,14 +9,17 @@
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 
-/** A snapshot is early by at most this share of the threshold. */
+/**
+ * Voters take their snapshots slightly early, so that they do not all take one at once. They are early by at most this
+ * fraction of the snapshot threshold.
+ */
 const EARLY_SHARE = 1 / 8;
 
 export interface LogGrowth {
   readonly appliedIndex: LogIndex;
   /** How many entries were applied since the last snapshot. */
   readonly newEntries: number;
-  /** The share of the threshold that these entries have reached. */
+  /** The log growth since the last snapshot, as a fraction of the snapshot threshold. */
   readonly progress: number;
 }
 
@@ -28,7 +31,8 @@ export function isOwnSlot(
   if (progress < 1 - EARLY_SHARE) return false;
   const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
   const slots = 2 * voters.length;
-  // Round to a power of two, so that members get the same round length although their counts differ slightly.
+  // Voters take turns in a cycle of log indexes. Its length is rounded down to a power of two, so that all members
+  // compute the same length from slightly different entry counts.
   const roundEntries = 2 ** Math.floor(Math.log2((EARLY_SHARE * newEntries) / progress));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);

@@ -69,7 +69,10 @@ export class SnapshotTaker {
   #running: Promise<void> | null = null;
   /** The state that is being written, or null if there is none or the snapshot was abandoned. */
   #frozen: FrozenState | null = null;
-  /** Called when another snapshot than `before` is in use, and covers `index`. */
+  /**
+   * The wait for the new snapshot's activation. `done` is called once storage has replaced the snapshot `before` with
+   * one that covers `index`.
+   */
   #onUsed: {
     readonly index: LogIndex;
     readonly before: SnapshotInfo | null;
@@ -82,13 +85,13 @@ export class SnapshotTaker {
   /** The bytes of all entries applied since the start, and how many of them the last snapshot covers. */
   #appliedBytes = 0;
   #coveredBytes = 0;
-  /** The last turn that found new entries, and `appliedBytes` then. */
+  /** The time at which new entries were last applied, and the total of applied bytes at that time. */
   #busyMs = 0;
   #busyBytes = 0;
-  /** Since when the log has hardly grown, and `appliedBytes` then. */
+  /** The start of the current period with almost no writes, and the total of applied bytes at that time. */
   #quietMs = 0;
   #quietBytes = 0;
-  /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
+  /** When the last snapshot began, and the total size of the segments that had been garbage-collected by then. */
   #lastMs = -Infinity;
   #collectedBytes = 0;
   /** Since when garbage-collected segments have been waiting for a checkpoint. */
@@ -104,7 +107,7 @@ export class SnapshotTaker {
     this.#appliedBytes += byteLength + ENTRY_OVERHEAD_BYTES;
   }
 
-  /** Whether the files of collected segments wait for a checkpoint. */
+  /** Whether garbage-collected segments still occupy the disk. Their files can be deleted only after the next checkpoint. */
   get owesCheckpoint(): boolean {
     return this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#collectedBytes;
   }
@@ -122,7 +125,8 @@ export class SnapshotTaker {
     this.#checkpointNeededSinceMs = this.owesCheckpoint ? (this.#checkpointNeededSinceMs ?? nowMs) : null;
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
-    // Wait for deferred deletion records, because freezing would write them all in one long turn.
+    // Wait until a large range deletion has written its tombstones. Freezing the state now would write them all at
+    // once, and block the event loop.
     if (machine.store.deletions.hasDeferredRecords) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? LOG_GROWTH_SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
@@ -191,7 +195,10 @@ export class SnapshotTaker {
     this.#collectedBytes = 0;
   }
 
-  /** Abandons the snapshot before a standby's load, and requests a checkpoint so that the old store's files are deleted. */
+  /**
+   * Abandons the snapshot in progress, because a standby's full copy is about to replace the store. Also requests a
+   * checkpoint, so that the old store's files are deleted.
+   */
   replacingStore(): void {
     this.#release();
     this.#collectedBytes = -1;
@@ -313,7 +320,7 @@ export class SnapshotTaker {
   }
 
   /**
-   * Resolves when the snapshot is in use, or to null when it was given up. If the server stops after step 3 has begun, the
+   * Resolves when the snapshot is in use, or to null when it was given up. If the server stops after the core has compacted its log, the
    * file stays, because the write "compact" needs it.
    */
   async #write(
