@@ -50,7 +50,7 @@ export interface OutgoingReply {
   readonly reply: Reply;
 }
 
-/** Identifies a read. Chosen by the driver. */
+/** Identifies a linearizable read, so that the driver can match it with its read index. Chosen by the driver. */
 export type ReadId = number;
 
 export interface ReadIndexOutcome {

@@ -63,7 +63,8 @@ export class ConfigurationHistory {
   /** Adds the configurations among entries that were appended to the log. */
   append(entries: readonly Entry[]): void {
     for (const { index, payload } of entries) {
-      // A server whose disk was replaced starts with a later configuration than those at the beginning of the log.
+      // Skip configurations older than the initial one. A server whose disk was replaced starts with the current
+      // members, but receives the log from its beginning.
       if (payload.kind !== "configuration" || index <= this.#first.index) continue;
       assert(index > this.latestIndex, `configuration ${index} after ${this.latestIndex}`);
       this.#versions.push(versionOf(index, payload.configuration));

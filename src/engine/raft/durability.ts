@@ -4,7 +4,7 @@ import type { Entry, LogIndex } from "./entry.ts";
 import type { HardState } from "./hard-state.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 
-/** How far the log will be durable once the group `sequence` is. */
+/** The last log index that will be durable once the batch of disk writes numbered `sequence` is synced. */
 interface Mark {
   readonly sequence: number;
   lastIndex: LogIndex;
@@ -25,7 +25,7 @@ export class Durability {
   /** The sequence number of the write group that contains the latest hard state. */
   #hardStateSequence = 0;
   #durableIndex: LogIndex;
-  /** One mark for each write group that extends the log and is not durable yet, oldest first. */
+  /** The last log index of each batch of appends that is not synced yet, oldest first. */
   #marks: Mark[] = [];
 
   /** `durableIndex` is the end of the recovered log. */
@@ -85,7 +85,8 @@ export class Durability {
   }
 
   /**
-   * Forgets marks for removed entries. Example: entries 5 to 7 are being written when a new leader replaces them. The
+   * Keeps truncated entries, from index `from` on, from counting as durable. Example: entries 5 to 7 are being written
+   * when a new leader replaces them. The
    * fsync that ends then says nothing about the new entries 5 to 7.
    */
   #forgetFrom(from: LogIndex): void {
@@ -93,7 +94,10 @@ export class Durability {
     for (const mark of this.#marks) mark.lastIndex = Math.min(mark.lastIndex, from - 1);
   }
 
-  /** Returns the group after which both the hard state and the log up to `index` are durable. */
+  /**
+   * Returns the sequence number of the write batch that must be synced for both the hard state and the log up to
+   * `index` to be durable.
+   */
   sequenceFor(index: LogIndex): number {
     if (index <= this.#durableIndex) return this.#hardStateSequence;
     const mark = this.#marks.find(({ lastIndex }) => lastIndex >= index);

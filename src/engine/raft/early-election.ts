@@ -18,7 +18,10 @@ export function beginEarlyElection(state: RaftState): void {
   awaitRival(state);
 }
 
-/** Delays the next attempt, so that a rival candidate can persist its vote and request this server's. */
+/**
+ * Delays this server's next pre-vote in an early election, so that a rival candidate has time to persist its term and
+ * request votes.
+ */
 export function awaitRival(state: RaftState): void {
   if (state.earlyElection === null) return;
   state.earlyElection.retryTick = state.nowTick + 2 * state.options.heartbeatTicks;

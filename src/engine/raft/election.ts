@@ -43,7 +43,10 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
   campaign(state);
 }
 
-/** Starts an election at once, unless there is a leader. Peers reconnect simultaneously, so early-election ordering applies. */
+/**
+ * Starts an election at once when a peer becomes reachable, unless there is a leader. Peers often reconnect at the same
+ * moment, so the fixed candidate order of early-election.ts prevents split votes.
+ */
 export function handleMemberReturned(state: RaftState): void {
   if (state.leaderId !== null || state.role.kind === "candidate") return;
   beginEarlyElection(state);
@@ -156,8 +159,9 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
 }
 
 /**
- * Starts an early election against a rival that has asked first despite its longer timeout, as after a restart of the other members.
- * This happens once in a term, because the rival may be the only server that reaches a majority.
+ * Campaigns at once when a rival with a longer election timeout asks for a pre-vote, because the shorter timeout makes
+ * this server the preferred leader. It does so only once per term, because the rival may be the only server that
+ * reaches a majority.
  */
 function preemptRival(state: RaftState): void {
   if (hasLiveLeader(state)) return;
@@ -179,7 +183,8 @@ function resolveRivalPreVote(state: RaftState, rival: RequestVote, isGranted: bo
     precedes(state, rival) &&
     state.configurations.voters.includes(rival.candidateId)
   ) {
-    // The rival may have denied the last request, but now it has lost the leader, too.
+    // The rival may have denied this server's last pre-vote because it still had a leader. Now that it campaigns
+    // itself, ask again.
     state.send(rival.candidateId, voteRequest(state, state.currentTerm + 1, true));
   }
 }

@@ -16,8 +16,8 @@ import { replicatedIndex } from "./reachability.ts";
 import type { RaftState } from "./state.ts";
 
 /**
- * The fraction of `windowBytes` that always stays in memory, so a new leader serves slightly lagging followers without
- * disk reads.
+ * The fraction of the log cache (`windowBytes`) that is never evicted, so that a new leader can serve slightly lagging
+ * followers without disk reads.
  */
 const TAIL_SHARE = 1 / 16;
 
@@ -68,12 +68,15 @@ export class LogReplay {
   #pending: Fetch | null = null;
   #entries: readonly Entry[] = [];
 
-  /** Returns whether `take` has something to do. */
+  /** Returns whether `take` would return entries or start a disk read. */
   isDue({ appliedIndex }: RaftState, from: LogIndex): boolean {
     return this.#pending === null && (this.#entries.length > 0 || appliedIndex + 1 >= from);
   }
 
-  /** Returns the entries from `from` on if they have arrived. Otherwise it returns none, and may ask for them. */
+  /**
+   * Returns the entries from `from` on if they have been read from disk. Otherwise returns none, and requests the read
+   * once all earlier entries are applied.
+   */
   take(state: RaftState, from: LogIndex): readonly Entry[] {
     const entries = this.#entries;
     if (entries.length === 0 && this.isDue(state, from)) {

@@ -68,14 +68,17 @@ export function sendHeartbeats(state: RaftState, leader: LeaderRole): void {
   }
 }
 
-/** Returns the followers that a read round contacts: the fastest ones that form a majority with this leader. */
+/**
+ * Returns the followers that get a heartbeat to confirm leadership for reads: the fastest ones that form a majority
+ * with this leader.
+ */
 export function readRoundVoters(state: RaftState, leader: LeaderRole): ReturnType<typeof quickestVoters> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
   return quickestVoters(state, leader).slice(0, count);
 }
 
-/** Begins a read round: asks voters whether this server still leads. */
+/** Sends heartbeats to just enough voters to confirm leadership for the pending reads. */
 export function sendReadRound(state: RaftState, leader: LeaderRole): void {
   for (const [voter, progress] of readRoundVoters(state, leader)) {
     sendAppendEntries(state, voter, progress, heartbeat(state, leader, progress));
@@ -154,7 +157,7 @@ export function replicate(
         fetchFor(state, peer, progress, maxBytes);
         break;
       }
-      // A probe is sent even without entries: it finds out whether the logs match.
+      // In the "probe" state, AppendEntries is sent even without entries, to find out whether the logs match.
       if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
       const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
@@ -298,7 +301,8 @@ export function handleAppendEntriesReply(
   ) {
     // A late refusal is ignored if all entries of the request have arrived with another one since.
     progress.backOff(nextIndexAfterRefusal(state, request, reply));
-    // The follower may have lost compacted entries. Heartbeats cannot probe those, so send a snapshot.
+    // The follower may have lost acknowledged entries that this leader has compacted. Heartbeats cannot check for such
+    // entries, so send a snapshot.
     const { matchIndex } = progress;
     if (matchIndex < state.log.base.index && (reply.conflict?.index ?? Infinity) <= matchIndex)
       progress.needsSnapshotAt = progress.nextIndex;

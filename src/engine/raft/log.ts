@@ -99,13 +99,16 @@ export class Log {
     this.#window.length = kept;
   }
 
-  /** Records that the entries up to `through` are applied and durable, so that they may leave the window. */
+  /** Records that the entries up to `through` are applied and durable, so that they may be evicted from memory. */
   release(through: LogIndex): void {
     for (; this.#releasedIndex < through; this.#releasedIndex += 1)
       this.#releasedBytes += memoryBytesOf(this.entryAt(this.#releasedIndex + 1));
   }
 
-  /** Drops released entries up to `through` from the window, the oldest first, until the released ones take at most `maxBytes`. */
+  /**
+   * Evicts applied, durable entries up to `through` from memory, oldest first, until the remaining evictable ones take
+   * at most `maxBytes`.
+   */
   shrink(through: LogIndex, maxBytes: number): void {
     const first = this.windowStart;
     let index = first;

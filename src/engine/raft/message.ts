@@ -64,8 +64,9 @@ export interface AppendEntries extends DriverFields {
   readonly entries: readonly Entry[];
   readonly leaderCommit: LogIndex;
   /**
-   * The leader's latest read round when it sent this request (read-rounds.ts). It is not transmitted: the leader finds
-   * it in the request that belongs to a reply, so a late reply never confirms a later round.
+   * The number of the leader's latest heartbeat round, by which it confirms its leadership for reads (read-rounds.ts).
+   * The number is not transmitted. The leader takes it from the request that a reply answers, so a late reply never
+   * confirms a later round.
    */
   readonly round: number;
   readonly runId?: number | undefined;

@@ -12,7 +12,10 @@ export interface RaftOptions {
   readonly heartbeatTicks: number;
   /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also LARGE_BATCH_FACTOR. */
   readonly maxBatchEntries: number;
-  /** Also limits the committed entries of one batch, since a single entry may hold thousands of writes. */
+  /**
+   * The byte limit of one AppendEntries. It also limits the committed entries applied per turn, because a single entry
+   * may hold thousands of writes.
+   */
   readonly maxBatchBytes: number;
   /** How many AppendEntries with entries may be outstanding to one follower. */
   readonly maxInflight: number;

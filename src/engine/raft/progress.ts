@@ -35,7 +35,8 @@ export class Progress {
   /** The nextIndex at which log replication failed, so that a snapshot is needed. 0 if there is none. */
   needsSnapshotAt: LogIndex = 0;
   /**
-   * Send only heartbeats until the next one is due. So a follower that is down, or refuses everything, costs little.
+   * Whether replication to this follower is paused until the next heartbeat, so that a follower that is down or refuses
+   * everything costs little.
    */
   paused = false;
   /** The largest commit index that the follower can have learned from what it was sent. */
@@ -50,9 +51,15 @@ export class Progress {
   readonly firstTick: number;
   /** The commit index when this member was added. Requests with a lower one went to a removed member with the same id. */
   firstCommit: LogIndex = 0;
-  /** The latest read round (read-rounds.ts) that the follower has acknowledged in this term, or -1. */
+  /**
+   * The latest heartbeat round that the follower has acknowledged in this term, or -1. Linearizable reads wait for a
+   * majority to acknowledge a round (read-rounds.ts).
+   */
   confirmedRound = -1;
-  /** Orders the replies to a read round by arrival: lower is earlier. */
+  /**
+   * The arrival order of this follower's reply to its latest heartbeat round. Reads are confirmed with the followers
+   * that replied first.
+   */
   confirmedOrder = 0;
   readonly catchUp: CatchUp;
   /** Whether the follower had free disk space when it last replied; false before the first reply. */

@@ -262,7 +262,7 @@ export class Raft {
     return requestRead(this.#state, id);
   }
 
-  /** Returns the read index for another server's readers if that needs no round (reads.ts); otherwise null. */
+  /** Returns a read index for a follower if no heartbeats are needed to confirm it, else null. */
   readIndexFor(asker: ReadRequester): LogIndex | null {
     return readIndexFor(this.#state, asker);
   }

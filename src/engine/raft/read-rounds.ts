@@ -5,7 +5,7 @@ import type { Progress } from "./progress.ts";
 interface PendingRead {
   readonly read: ReadId;
   readonly readIndex: LogIndex;
-  /** The first round that began after the read arrived. This round or a later one has to be confirmed. */
+  /** The first heartbeat round that begins after the read arrived. A majority must acknowledge this round or a later one. */
   readonly round: number;
 }
 
@@ -16,7 +16,7 @@ interface PendingRead {
  * round begins share it.
  */
 export class ReadRounds {
-  /** The latest round that has begun. */
+  /** The number of the latest heartbeat round that has begun. */
   latest = 0;
   /** The waiting reads, in ascending order of their round. */
   #pending: PendingRead[] = [];
@@ -26,13 +26,13 @@ export class ReadRounds {
     this.#pending.push({ read, readIndex, round: this.latest + 1 });
   }
 
-  /** Whether reads wait for a round that has not begun. */
+  /** Whether reads have arrived since the last heartbeat round began, and so need another one. */
   get needNewRound(): boolean {
     const last = this.#pending.at(-1);
     return last !== undefined && last.round > this.latest;
   }
 
-  /** Whether reads wait for a round that has begun. */
+  /** Whether reads wait for replies to heartbeats that were already sent. */
   get awaitReplies(): boolean {
     const [first] = this.#pending;
     return first !== undefined && first.round <= this.latest;

@@ -50,7 +50,10 @@ function readIndexOf(state: RaftState, leader: LeaderRole): LogIndex {
   return Math.max(state.commitIndex, leader.noopIndex);
 }
 
-/** Releases the confirmed reads, then begins a round if others wait. Called once per turn. */
+/**
+ * Releases the reads for which a majority has confirmed leadership, and sends heartbeats for any newer reads. Called
+ * once per turn.
+ */
 export function serveReads(state: RaftState, leader: LeaderRole, due: readonly MemberId[]): void {
   confirmReads(state, leader);
   if (!leader.reads.needNewRound) return;

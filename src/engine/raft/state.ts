@@ -56,7 +56,10 @@ export class RaftState {
   /** Ticks since the server started. */
   nowTick = 0;
   electionElapsedTicks = 0;
-  /** Set from evidence that the leader is gone, until this server votes for another one or knows a leader. */
+  /**
+   * The state of an election that began before the election timeout, for example because the leader has crashed. It is
+   * cleared when this server votes for another one or learns of a leader.
+   */
   earlyElection: EarlyElection | null = null;
   /** The last term in which this server campaigned to preempt a rival with a longer election timeout. */
   preemptedInTerm: Term | null = null;
