@@ -2,14 +2,14 @@ import type { KeyVersion, Revision } from "../kv/key-version.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-reader.ts";
 
 /**
- * An ordered list of changes in the history, stored as runs, so a range deletion takes almost no memory. The changes
+ * An ordered list of changes in the history, stored as ranges of consecutive changes, so a range deletion takes almost no memory. The changes
  * are readable until the turn ends, or while the revision before the first one is pinned.
  */
 export class ChangeList {
   readonly store: StoreReader;
   /** Changes up to this revision have no previous version (`prev_kv`), because it is compacted. */
   readonly #compactedRevision: Revision;
-  /** The first change of each run, and the one after its last. */
+  /** Pairs of a start and an exclusive end, one for each range of consecutive changes. */
   readonly #runs: ChangeNumber[] = [];
   #length = 0;
 

@@ -27,9 +27,12 @@ export class RangeWatch implements HubWatch {
   /** The first revision of which the client may not know all changes. */
   #next: Revision;
   #state: "inStep" | "behind" | "closed" = "behind";
-  /** Keeps the changes from `#next` on, so that a compaction does not end a watch that is busy with a large revision. */
+  /**
+   * Protects the unsent changes from being freed, so that a compaction does not cancel a watch whose client is still
+   * reading a large revision.
+   */
   #pin: ClientPin | null = null;
-  /** The part of the history that is being read. */
+  /** The generator that is reading the next batch of events from the history, if any. */
   #reading: Steps<void> | null = null;
 
   /** `startRevision` may be in the future. 0 means the next revision. */

@@ -21,7 +21,7 @@ import { RangeIndex } from "./range-index.ts";
 
 const MAX_SLICE_BYTES = 512 * 1024;
 
-/** In a step's budget, notifying one watch counts as this many keys. */
+/** Notifying one watch counts as this many keys of work, when `Pace` decides whether to yield. */
 const NOTIFY_COST_KEYS = 16;
 
 export interface HubWatch {
@@ -54,7 +54,10 @@ export class WatchHub {
   readonly maxSliceBytes: number;
   /** Counters for metrics. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
-  /** Listeners for a standby's full load. They must cancel their watches, because the new data may have another history. */
+  /**
+   * Called when a full copy of the source replaces a standby's store. The listeners must cancel their watches, because
+   * the new data may have another history.
+   */
   readonly onLoad = new Set<() => void>();
   #loads: number;
   readonly #machine: StateReader;
@@ -65,7 +68,10 @@ export class WatchHub {
   #delivery: Delivery | null = null;
   readonly #waiting: (readonly [revision: Revision, action: () => void])[] = [];
 
-  /** `maxSliceBytes`: how much a watch sends at once. A revision is never split. Without `turns`, all steps are taken at once. */
+  /**
+   * `maxSliceBytes` limits the events that a watch sends at once, though a revision is never split. Without the
+   * scheduler `turns`, events are delivered synchronously.
+   */
   constructor(machine: StateReader, maxSliceBytes = MAX_SLICE_BYTES, turns: WatchScheduler | null = null) {
     this.#machine = machine;
     this.#turns = turns;
