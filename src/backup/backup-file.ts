@@ -57,12 +57,12 @@ export async function readBackupFile(
   });
 }
 
-/** Reads the beginning of a backup in the present format of RaftKV. The store lacks what is in the segments. */
+/** Reads only the checkpoint at the start of a RaftKV backup file. The keys and values in its segments are not loaded. */
 export function readBackupCheckpoint(fs: FileSystem, path: string): Promise<SnapshotContent> {
   return loadSnapshot(path, firstFileOf(path, readFileInChunks(fs, path)));
 }
 
-/** Resolves to null if the file is something else, or missing. */
+/** Reads a snapshot in etcd's format. Resolves to null if the file has another format or is missing. */
 async function readEtcdSnapshot(
   fs: FileSystem,
   path: string,
@@ -120,7 +120,10 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   }
 }
 
-/** Rejects as readBackupFile and bumpRevision, and with RaftKvError "failedPrecondition" for an empty standby. */
+/**
+ * Reads a backup and raises its revision by `bump`. Rejects like `readBackupFile` and `bumpRevision`, and with
+ * RaftKvError "failedPrecondition" for the backup of an empty standby.
+ */
 export async function readBumpedBackup(
   fs: FileSystem,
   path: string,

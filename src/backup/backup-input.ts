@@ -6,7 +6,7 @@ export interface InputFile extends AsyncDisposable {
   readonly path: string;
 }
 
-/** Returns where a temporary copy of a snapshot goes. /tmp is often in memory. */
+/** Returns the directory for a temporary copy of a snapshot. The default avoids /tmp, which is often in memory. */
 export function spoolDirectory(): string {
   return process.env["TMPDIR"] || "/var/tmp";
 }

@@ -7,7 +7,7 @@
  */
 
 const MIN_INTERVAL_BYTES = 2 * 1024 * 1024;
-/** A collection takes longer with a large heap, such as the index of an archive, so the interval is this share of the memory. */
+/** Garbage is collected once per this fraction of the resident memory, because each collection takes longer with a large heap. */
 const MEMORY_SHARE = 1 / 32;
 
 let bytesUntilCollection = MIN_INTERVAL_BYTES;

@@ -23,7 +23,7 @@ interface LineBatch {
   bytes: number;
 }
 
-/** A line with a larger value is a batch by itself. */
+/** The size limit of the keys and values in one write call. A larger line is sent alone. */
 const MAX_BATCH_BYTES = 256 * 1024;
 
 const MAX_PLAIN_LINES = 1024;
@@ -87,7 +87,7 @@ export async function importLines(
   if (errors.length > 0) throw errors[0];
 }
 
-/** Yields all lines before a bad one, and then throws its LineError. */
+/** Groups lines into batches. At an invalid line, it yields the pending batch before it throws the LineError. */
 async function* batchesOf(records: AsyncIterable<readonly ImportLine[]>): AsyncGenerator<LineBatch> {
   let batch: LineBatch | null = null;
   try {

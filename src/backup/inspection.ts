@@ -205,7 +205,10 @@ function withoutSecrets(command: Command): Command | InspectedStep {
   return hasPassword ? { ...command, change: { ...change, passwordHash: HIDDEN } } : command;
 }
 
-/** Decodes the items of a standby's step. A malformed item is shown, not treated as log damage: the step was refused. */
+/**
+ * Decodes the changes in a standby's replication command. A malformed change is not log damage, because the cluster
+ * refused the command.
+ */
 function inspectItems(items: Buffer): readonly object[] {
   try {
     return Array.from(itemsIn(items), (item) => {

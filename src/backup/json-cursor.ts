@@ -85,7 +85,7 @@ export class JsonCursor {
     return false;
   }
 
-  /** Returns false at the end of the stream. */
+  /** Appends the stream's next chunk to the buffer. Resolves to false at the end of the stream. */
   async #readChunk(): Promise<boolean> {
     const { done, value } = await this.#chunks.next();
     if (done === true) return false;

@@ -55,7 +55,7 @@ export async function* readJsonLines(
   yield parseLine(rest, number + 1);
 }
 
-/** Returns no line for an empty one. Throws LineError. */
+/** Parses a line into one record, or into none if the line is blank. Throws LineError. */
 function parseLine(bytes: Buffer, number: number): readonly ImportLine[] {
   const record = parseRecordJson(bytes, { number });
   return record === undefined ? [] : [{ number, ...decodeImportRecord(record, { number }) }];

@@ -10,7 +10,7 @@ type Pages<Item> = AsyncIterable<readonly Item[]>;
 
 /** How much is sorted in memory at a time. */
 const RUN_BYTES = 4 * 1024 * 1024;
-/** A merge holds about two pages for each run. */
+/** The size of the pages in which sorted runs are written. The merge keeps about two pages of each run in memory. */
 const PAGE_BYTES = 16 * 1024;
 /** The estimated memory of an item, excluding its key. */
 const ITEM_BYTES = 128;
@@ -86,7 +86,7 @@ async function* mergeRuns<Item extends Keyed>(runs: readonly Pages<Item>[]): Asy
   yield page;
 }
 
-/** Returns the head with the lower key, and that of `left` if the keys are equal; undefined if both cursors have ended. */
+/** Returns the current item of the cursor with the lower key. `left` wins a tie. Returns undefined if both cursors have ended. */
 export function firstHead<Item extends Keyed>(
   { head: left }: KeyCursor<Item>,
   { head: right }: KeyCursor<Item>,

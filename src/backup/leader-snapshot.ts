@@ -73,7 +73,7 @@ function appliedIndexOf({ server }: MemberStatus): number {
   return server?.lastApplied ?? 0;
 }
 
-/** Returns null if the server is not the leader any more. */
+/** Requests a snapshot from one server. Resolves to null if the server refuses because it is no longer the leader. */
 export async function takeSnapshotOf(
   dialer: Dialer,
   { id, address }: Pick<MemberStatus, "id" | "address">,

@@ -8,7 +8,7 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 /**
  * Writes the chunks to a file. `path` keeps its old content, if any, until the new content is complete and durable. Before
  * that, the new content is in FILE.<random>.tmp, which is removed after a failure. `beforeReplacing` gets the size of
- * the complete content. Rejects as `chunks` and `FileSystem`.
+ * the complete content. Errors of `chunks` and of the file system propagate.
  */
 export async function writeOutputFile(
   fs: FileSystem,

@@ -49,7 +49,10 @@ interface Location {
 
 const KEYS_BYTES = 64 * 1024;
 
-/** Opens a snapshot. `directory` gets the temporary file. Rejects as readBackupFile. */
+/**
+ * Opens a snapshot file for reading its current keys, which are sorted in a temporary file in `directory`. Rejects like
+ * `readBackupFile`.
+ */
 export async function openPresentKeys(fs: FileSystem, path: string, directory: string): Promise<PresentKeys> {
   const content = (await isFormat1Snapshot(fs, path)) ? null : await readBackupCheckpoint(fs, path);
   if (content === null || content.segmentList === null) return openIndexed(fs, path);
@@ -96,7 +99,7 @@ async function openIndexed(fs: FileSystem, path: string): Promise<PresentKeys> {
   };
 }
 
-/** Yields the versions of the range. Those of one key come in the order of their revisions (value-segment.ts). */
+/** Yields the file location of each version of the keys in `range`. The versions of a key come in revision order. */
 async function* locationsIn(
   first: FilePart,
   segments: readonly SegmentInfo[],
@@ -112,7 +115,7 @@ async function* locationsIn(
       const page: Location[] = [];
       for (const { head, key } of records) {
         const { lease, version, valueLength: length, valueChecksum: checksum } = head;
-        // Skip records without a key: they are timestamps, or staged parts of a standby's step.
+        // Records without a key hold timestamps, or changes that a standby has not applied yet, so they are skipped.
         if (key !== "" && !isDeadRecord(info, record) && isInRange(key, range))
           page.push({ key, lease, offset: version === 0 ? null : offset, length, checksum });
         record += 1;

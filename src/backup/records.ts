@@ -16,7 +16,10 @@ import { printable } from "../base/observability/printable.ts";
 export interface LineContent extends Write {
   /** The lease's TTL in seconds; null if the key has no lease. */
   readonly ttl: number | null;
-  /** What the record has that cannot be imported: etcd does not export the time of a lease, and keys have no flags. */
+  /**
+   * The attribute that the import discards. etcd's output lacks the TTL of a lease, and RaftKV has no equivalent of
+   * Consul's flags.
+   */
   readonly dropped?: "lease" | "flags";
 }
 
@@ -40,7 +43,7 @@ export class LineError extends RaftKvError {
   }
 }
 
-/** Large enough for the largest key and value that can be configured, even if every byte is escaped. */
+/** The size limit of one input record. It fits the largest configurable key and value, even if every byte is escaped. */
 export const MAX_RECORD_BYTES = 32 * 1024 * 1024;
 
 /** The version of the export format. Version 1 is implicit. Later versions must put a "format" field in the first line. */
@@ -53,7 +56,7 @@ const decoder = new TextDecoder("utf-8", { fatal: true });
 
 type Fields = Readonly<Record<string, unknown>>;
 
-/** Returns undefined for white space. Throws LineError. */
+/** Parses one JSON record. Returns undefined for blank input, and throws LineError for invalid input. */
 export function parseRecordJson(bytes: Uint8Array, place: RecordPlace): unknown {
   try {
     const text = decoder.decode(bytes);

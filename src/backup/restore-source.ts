@@ -12,7 +12,10 @@ import { historyId } from "./archive/coverage-text.ts";
 import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
 export interface ArchiveSource {
-  /** Called only if there is something to restore: a member that has data must start without the archive. */
+  /**
+   * Opens the archive. It is opened lazily, because a member that already has data must start even if the archive is
+   * unreachable.
+   */
   readonly open: (signal?: AbortSignal) => Promise<ObjectStore>;
   /** The history that --from-cluster selects; null to choose automatically. */
   readonly clusterId: string | null;
@@ -25,7 +28,7 @@ export interface RestoreSource extends AsyncDisposable {
   readonly state: KvState;
   /** Identifies the restored state. Members that restore the same state compute the same name. */
   readonly name: string;
-  /** Where the state is in its archive, before a bump; null for a file. */
+  /** The archive position that was restored, before --bump-revision is applied; null for a snapshot file. */
   readonly archived: (ArchivePosition & { readonly clusterId: string }) | null;
   readonly warnings: readonly string[];
 }

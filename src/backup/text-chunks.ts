@@ -6,7 +6,10 @@ const CHUNK_LENGTH = 65_536;
 /** Lazily generated output, such as lines. A part is generated only after the earlier chunks were consumed. */
 export type TextParts = AsyncIterable<string> | Iterable<string>;
 
-/** Joins the parts into chunks, because a write costs more than a line. If `parts` throws, the text before the error comes first. */
+/**
+ * Joins small strings into chunks, to avoid a system call for each line. If `parts` throws, the buffered text is
+ * yielded first.
+ */
 export async function* inChunks(parts: TextParts): AsyncGenerator<string> {
   let chunk = "";
   try {

@@ -6,7 +6,7 @@ import type { ArchiveMaintenanceParts } from "./maintenance.ts";
 export interface AgentParts extends TestRestoreParts, ArchiveMaintenanceParts {
   /** The name under which the cluster records this archive's progress. */
   readonly name: string;
-  /** For advised commands: the location of the archive, and the flags that open it. Default: the location of the store. */
+  /** The arguments that open this archive in the commands that messages suggest. Default: the location of the store. */
   readonly archiveArguments?: readonly string[];
   readonly sources: Sources;
   readonly clock: Clock;

@@ -79,7 +79,7 @@ export class BackupAgent {
       this.#condition.notifyAll();
       const successor = await backup.run();
       const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
-      // The next listing must show where this history ends.
+      // Finish the uploads first, because the next backup lists the archive to find where this history ends.
       if (successor === clusterId) await Promise.race([retired, backup.untilAwaitingVolume()]);
       if (successor !== clusterId) this.#replacedClusterIds.add(clusterId);
       if (successor !== null && this.#replacedClusterIds.has(successor)) this.#replacedClusterIds.clear();
@@ -97,7 +97,7 @@ export class BackupAgent {
       cluster,
       successor,
     });
-    // The queue may have the only copy of the last writes.
+    // Upload the queued entries, because they may be the only copy of the replaced cluster's last writes.
     await backup.drain();
     this.#backups.delete(backup);
   }
@@ -123,7 +123,7 @@ export class BackupAgent {
         });
       try {
         const first = await Promise.any(answers);
-        // A stale name may lead to another cluster, which may answer first.
+        // Wait briefly for more answers, because the first may come from another cluster behind a stale DNS name.
         await Promise.race([Promise.allSettled(answers), this.#condition.pause(SEARCH_PAUSE_MS)]);
         return majorityClusterAnswers(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {

@@ -40,7 +40,7 @@ import { keepReporting, sendReport } from "./reporting.ts";
 const LONG_CALL_MS = 600_000;
 /** The minimum log size that triggers a new base snapshot, however small the data is. */
 const MIN_LOG_BYTES = 1024 * 1024;
-/** How long a base or a hash waits for the reader to find a follower. */
+/** How long to wait for a follower to take a snapshot or a state hash, before the leader is asked instead. */
 const FOLLOWER_WAIT_MS = 300;
 /** While writes arrive, a hash is stored at this interval, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
@@ -48,7 +48,7 @@ const HASH_SHARE = 1 / 200;
 const LAST_HASH_MS = 1000;
 /** The cluster counts as unreachable if no member has served the log for this long. */
 const SILENCE_MS = 1000;
-/** How long a new agent waits for its first test restore before its progress reports count. */
+/** A new agent marks its progress reports as unsure for this long, or until its first test restore ends. */
 const FIRST_TEST_WAIT_MS = 3000;
 
 export class ClusterBackup {
@@ -77,14 +77,14 @@ export class ClusterBackup {
   #listAtBytes = 0;
   /** When the last complete listing began. */
   #listedMs = -Infinity;
-  /** A stop waits for a listing that begins at this time or later. */
+  /** `finish` waits for a listing of the archive folder that begins at this time or later. */
   #listFromMs = -Infinity;
-  /** The next hash is due with the first upload after this time. */
+  /** The next state hash is stored with the first log upload after this time. */
   #nextHashMs = 0;
   #owesHash = false;
   #hashedBytes = 0;
 
-  /** `refuted` gets the folder if the running checksum shows that the cluster does not continue it. */
+  /** This backup adds its folder to `refuted` if the running checksum shows that the cluster has diverged from it. */
   constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
     this.#history = { clusterId };
@@ -116,7 +116,7 @@ export class ClusterBackup {
 
   get #isUnsure(): boolean {
     const nowMs = this.#parts.clock.nowMs();
-    // After a silence, the members may be back with older files.
+    // If no member has answered recently, the cluster may have restarted from older files than the archive has.
     const isUnconfirmed = this.#fault === null && nowMs > this.#reader.servedMs + SILENCE_MS;
     return isUnconfirmed || (!this.#tester.hasVerdict && nowMs < this.#startMs + FIRST_TEST_WAIT_MS);
   }
@@ -313,7 +313,7 @@ export class ClusterBackup {
       this.#queue.awaitsVolume = true;
       return reader.stopReading();
     }
-    // Another agent may be ahead of this one, or may belong to a clone of the cluster.
+    // Unknown objects may come from another agent that is ahead. Refresh the lineage before blaming another history.
     if (hasForeignObjects(folder, reader.lineage))
       reader.advanceLineage(await currentState(await this.#source(), clusterId));
     if (hasForeignObjects(folder, reader.lineage)) {
@@ -332,7 +332,7 @@ export class ClusterBackup {
     await this.#watch.checkOtherHistories(this.#parts, folder, () => reader.isInCluster());
   }
 
-  /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */
+  /** Schedules a new base snapshot if objects are lost or the log has grown. Arguments 2 to 4 predate the listing. */
   #planBase(
     { clusterId, spans }: HistoryCatalogue,
     base: string | null,
@@ -415,7 +415,7 @@ export class ClusterBackup {
     const { store, clock, intervalMs } = this.#parts;
     const { clusterId, branch } = this.#history;
     const source = await this.#source();
-    // A member that is behind would hash a state from before the base.
+    // Check that the member is up to date. Otherwise it could hash a state that is older than the base snapshot.
     await currentState(source, clusterId);
     const startMs = clock.nowMs();
     const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, LONG_CALL_MS);

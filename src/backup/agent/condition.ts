@@ -18,7 +18,7 @@ export class ConditionVariable {
     return this.#hasEnded;
   }
 
-  /** Resolves to whether `holds` is true, as soon as it is, or after `timeoutMs`. It is tested at each `notifyAll`. */
+  /** Waits until `holds` returns true or `timeoutMs` passes, and resolves to its result. Each `notifyAll` calls `holds` again. */
   until(holds: () => boolean, timeoutMs: number = Infinity): Promise<boolean> {
     if (this.#hasEnded || holds()) return Promise.resolve(holds());
     return new Promise((resolve) => {

@@ -14,13 +14,13 @@ import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
-/** How many entries without a time may be at the end of an archive of release 0.3. */
+/** How many log entries to search backwards for a timestamp, when matching an archive of release 0.3 to a cluster. */
 const MAX_UNTIMED_ENTRIES = 32;
 
 export interface ArchiveContinuation {
   /** The history to append to. A new history has no objects. */
   readonly history: HistoryCatalogue;
-  /** Notes that record where a new history branches off the existing ones. They must be stored first. */
+  /** Marker objects that record where a new history branches off the existing ones. They are stored before its data. */
   readonly origins: readonly Omit<OriginName, "timeMs">[];
   /** Whether the history is new because a standby has loaded a fresh copy of its source. */
   readonly followsLoad?: boolean;
@@ -50,7 +50,8 @@ export async function findContinuation(
     .toSorted((a, b) => b.branch - a.branch);
   for (const history of own.filter((each) => !refuted.has(historyFolder(each))))
     if (await isContinued(history, member, sources)) return { history, origins: [] };
-  // Ignore folders with only an origin note: their agent has just started, or failed to store a base.
+  // Ignore folders without any log entry or snapshot. Their agent has just started, or failed to store its first
+  // snapshot.
   const filled = histories.filter((each) => lastKnownIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
   const origins = filled.map((other): Omit<OriginName, "timeMs"> => {

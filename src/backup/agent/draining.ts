@@ -7,7 +7,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 export interface DrainChecks {
   readonly log: Pick<Logger, "error">;
   readonly everyMs: number;
-  /** Resolves to whether the mounted volume has the base that the queue continues. */
+  /** Resolves to whether the mounted archive volume has the base snapshot that the queued entries follow. */
   readonly hasBase: () => Promise<boolean>;
   /** Resolves to whether the running cluster has applied the queued entries, so that the next history gets them. */
   readonly isInCluster: () => Promise<boolean>;

@@ -24,7 +24,7 @@ export class FailureLog {
     this.#task = task;
   }
 
-  /** Returns how long to wait before the next attempt. Throws `error` if it is a bug. */
+  /** Records a failure, and returns the delay before the next attempt. Rethrows any error that is not a RaftKvError. */
   failed(error: unknown): number {
     if (!(error instanceof RaftKvError)) throw error;
     this.#failures += 1;

@@ -14,7 +14,10 @@ const OTHER_AGENT_GRACE_MS = 3000;
 
 /** Tracks the gaps (unrestorable ranges) found in the listings of one history. */
 export class GapWatch {
-  /** Whether the folder was listed since the agent was last without a base. Only that listing shows a gap before the new base. */
+  /**
+   * Whether the folder was listed since the agent got a usable base snapshot. An earlier listing cannot show a gap
+   * before that snapshot.
+   */
   areKnown = false;
   readonly #parts: AgentParts;
   #gaps: readonly Gap[] = [];
@@ -25,7 +28,7 @@ export class GapWatch {
     this.#parts = parts;
   }
 
-  /** Another agent may still be uploading the entries up to this one. */
+  /** The last log index that a concurrent agent may still be uploading; 0 after the grace period. */
   get sharedIndex(): LogIndex {
     const { clock, intervalMs } = this.#parts;
     return clock.nowMs() < this.#beginning.atMs + intervalMs + OTHER_AGENT_GRACE_MS

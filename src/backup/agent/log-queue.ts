@@ -16,7 +16,7 @@ const OBJECT_BYTES = LOG_OBJECT_BYTES / 4;
 const MAX_IDLE_BYTES = 2 * 1024 * 1024;
 const ENTRY_MEMORY_BYTES = 200;
 
-/** What a member has returned. `revision` and `timeMs` are those after the last entry; 0: unknown. */
+/** The log entries of one ReadLog reply. `revision` and `timeMs` describe the state after the last entry; 0 means unknown. */
 export interface ReadEntries {
   readonly entries: readonly Entry[];
   readonly revision: number;
@@ -35,9 +35,9 @@ export class LogQueue {
   nextIndex: LogIndex = 0;
   /** The total size of the uploaded entries, before compression. */
   uploadedBytes = 0;
-  /** Whether uploads wait for a base. */
+  /** Whether log uploads are paused until a base snapshot is stored, because the archive's disk is full. */
   awaitsBase = false;
-  /** Whether uploads wait until the volume with their base is mounted again. */
+  /** Whether log uploads are paused until the volume that holds their base snapshot is mounted again. */
   awaitsVolume = false;
   isUploading = false;
   readonly #condition: ConditionVariable;
@@ -60,7 +60,7 @@ export class LogQueue {
     return this.#batches[0]?.firstIndex ?? this.nextIndex;
   }
 
-  /** Every write that was read is uploaded, up to this entry. */
+  /** The log index up to which all user writes are uploaded. Entries of other kinds may still be queued. */
   get writtenIndex(): LogIndex {
     return (this.#batches.find(({ hasWrite }) => hasWrite)?.firstIndex ?? this.nextIndex) - 1;
   }
@@ -78,7 +78,7 @@ export class LogQueue {
     this.#condition.notifyAll();
   }
 
-  /** Drops the entries that are not uploaded. */
+  /** Drops all queued entries, and sets the index of the next entry to read. */
   continueAt(index: LogIndex): void {
     [this.nextIndex, this.#batches, this.#bytes] = [index, [], 0];
   }

@@ -19,13 +19,13 @@ import type { AppliedLineage } from "../archive/ancestry.ts";
 import { traceField } from "../archive/layout.ts";
 import { currentState } from "./continuation.ts";
 
-/** How long a member waits for an entry, and when the next member is asked as well. */
+/** How long a member holds a ReadLog call open while it has no new entry. */
 const WAIT_MS = 200;
 const HEDGE_AFTER_MS = 400;
 const CALL_TIMEOUT_MS = 30_000;
 /** The pause between ReadLog calls, because larger batches cost the member less. */
 const POLL_MS = 50;
-/** How long a leader, or a source that has failed, is not chosen over a working one. */
+/** How long the reader prefers other members after a member has failed or turned out to be the leader. */
 const AVOID_MS = 5000;
 /** How long reads may fail before that is reported. It covers an election, or the restart of a member that has the next entry. */
 const FAILURE_GRACE_MS = 3000;
@@ -33,7 +33,7 @@ const FAILURE_GRACE_MS = 3000;
 const REPLACED_MS = 500;
 
 export class LogReader {
-  /** The source that has served last. */
+  /** The member that most recently served the log. */
   source: Source | null = null;
   isAtLeader = false;
   /** When the last call began whose answer had every acknowledged write. */
@@ -83,7 +83,10 @@ export class LogReader {
     return isLate || this.#sources.all.every((source) => this.#compactedSources.has(source));
   }
 
-  /** Continues at another entry. With 0, it only keeps `source` up to date. */
+  /**
+   * Drops the queue, and continues reading at `index`. With index 0, the reader fetches no entries and only tracks a
+   * reachable member.
+   */
   continueAt(index: LogIndex, checksum: number): void {
     this.#queue.continueAt(index);
     this.#checksum = checksum;
@@ -94,7 +97,7 @@ export class LogReader {
     this.lineage = { appliedIndex, waypoints };
   }
 
-  /** Takes note of what a member has applied. Throws RaftKvError if that is another history. */
+  /** Adopts a member's lineage if it is ahead of the known one. Throws RaftKvError if the two have diverged. */
   advanceLineage(member: AppliedLineage): void {
     if (!this.#agreesWith(member)) throw new RaftKvError("unavailable", "a member has another history");
     if (member.appliedIndex > this.lineage.appliedIndex) this.setLineage(member);
@@ -156,7 +159,7 @@ export class LogReader {
     return outcome;
   }
 
-  /** Resolves to null if the source cannot serve. */
+  /** Makes one ReadLog call and queues its entries. Resolves to null if the member cannot serve the log. */
   async #read(source: Source): Promise<LogReply | null> {
     const queue = this.#queue;
     const from = queue.hasCapacity ? queue.nextIndex : 0;

@@ -9,7 +9,10 @@ import { FailureLog } from "./failure-log.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
 
-/** This many notes mean that deletes are failing, as under a retention lock. Notes then become rare, to keep listings short. */
+/**
+ * This many marker objects in a folder mean that deletes are failing, as under a retention lock. The agent then writes
+ * fewer, to keep listings short.
+ */
 const MANY_NOTES = 300;
 const RARE_NOTE_MS = 3_600_000;
 
@@ -32,7 +35,10 @@ export class QuietNotes {
     this.#failures = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
   }
 
-  /** Writes a note if a member confirms that no write has followed the last entry that a listing has shown. Logs a failure. */
+  /**
+   * Stores an idle marker (a "quiet" note) if a member confirms that no write follows the last archived entry. Logs a
+   * failure.
+   */
   async afterListing(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
     const end = spans.at(-1)?.last;
     if (end === undefined || this.#isNoting) return;
@@ -62,7 +68,10 @@ export class QuietNotes {
     }
   }
 
-  /** Uploads all entries that were read, and then a note. The reader must have caught up since `agentMs`. Store errors propagate. */
+  /**
+   * Uploads all queued entries, and then an idle marker. The reader must have caught up since `agentMs`. Store errors
+   * propagate.
+   */
   async atStop(history: HistoryName, agentMs: number): Promise<void> {
     this.#isStopping = true;
     const index = this.#queue.nextIndex - 1;

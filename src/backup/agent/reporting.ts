@@ -23,7 +23,10 @@ export async function keepReporting(
   }
 }
 
-/** Rejects with RaftKvError if `source` does not take the report. It does not wait for the `further` members. */
+/**
+ * Sends the archive's progress to `source`, and rejects with RaftKvError if that fails. The `further` members get it on
+ * a best-effort basis.
+ */
 export async function sendReport(
   report: ArchiveReport & { readonly clusterId: string },
   source: Source,

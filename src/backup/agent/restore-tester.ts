@@ -19,7 +19,10 @@ export interface TestRestoreParts {
 
 /** The archive under test. */
 interface TestedArchive {
-  /** Resolves to the name of the newest base, when the archive has a recent hash; to null if the agent ends. */
+  /**
+   * Waits until the archive has a recent state hash, and resolves to the name of the newest base snapshot; null if the
+   * agent ends.
+   */
   prepare(): Promise<string | null>;
   replaceBase(): void;
 }

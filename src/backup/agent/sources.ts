@@ -98,7 +98,8 @@ export class RemoteSources implements Sources {
       ...this.#endpoints.values().map(({ clusterId }) => clusterId),
     ]);
     for (const [clusterId, known] of this.#members) {
-      // Only a member that is up to date shows that another one was removed.
+      // Forget an address only if an up-to-date member no longer lists it, because a stale member list may be
+      // incomplete.
       const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NONE;
       if (wanted.has(clusterId)) this.#members.set(clusterId, known.difference(removed));
       else this.#members.delete(clusterId);
@@ -112,7 +113,8 @@ export class RemoteSources implements Sources {
 
   async #isFrontend(address: string): Promise<boolean> {
     const { memberId, members, clusterId } = await this.#probe(address, nativeRpc("FrontEnd", "Status"));
-    // The probe resolved the host name again. If it reached another cluster, the cached connection is stale.
+    // The Status call used a new connection and DNS lookup. If it reached another cluster, the cached connection is
+    // stale.
     const before = this.#endpoints.get(address)?.clusterId ?? this.#followedClusterId;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
@@ -121,7 +123,10 @@ export class RemoteSources implements Sources {
     return true;
   }
 
-  /** Adds the members that a reply names, and returns them. Ignores another cluster at an address that was not given. */
+  /**
+   * Records and returns the member addresses in a reply. Ignores a reply from another cluster, unless `address` is
+   * configured.
+   */
   #learnMembers(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
     const known = this.#members.get(clusterId) ?? NONE;
     if (this.#endpoints.has(address)) this.#endpoints.set(address, { memberIds: [], clusterId });
@@ -156,7 +161,7 @@ export class RemoteSources implements Sources {
         call: async (method, request, timeoutMs) => {
           if (method === "ReadLog")
             this.#followedClusterId = (request as Partial<BackupTarget>).clusterId || this.#followedClusterId;
-          // A report without "to" goes to all members.
+          // A progress report names no target member, so that the frontend forwards it to all members.
           const args = to === null || method === "ReportArchived" ? request : { ...request, to };
           const reply = await this.#call(address, method, args, timeoutMs);
           // Reconnect after reaching the wrong cluster, because only a new connection resolves the host name again.

@@ -3,7 +3,7 @@ import { BEFORE_LOAD, sampleChecksumAt, type LineageSample } from "../../engine/
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
 
-/** What a member has applied. */
+/** A member's applied index, and samples of the running checksum of its log. */
 export interface AppliedLineage {
   readonly appliedIndex: LogIndex;
   readonly waypoints: readonly LineageSample[];

@@ -154,7 +154,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return this.#damaged.size === 0 ? this.#cluster : intactPart(this.#cluster, this.#damaged);
   }
 
-  /** Returns the span that has the point; null if there is none. */
+  /** Returns the restorable range of the log that contains the requested revision or time, or null. */
   #spanOf(point: KeyPoint): RestorableSpan | null {
     const span = spanBefore(this.#intactCatalogue(), point);
     return span !== null && spanReaches(span, point, this.#cluster) ? span : null;
@@ -191,8 +191,8 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   }
 
   /**
-   * Resolves to a replay that has reached the point. If no span covers it, opens the next base, whose uncompacted
-   * history may.
+   * Resolves to a replay that has reached the requested revision or time. If no restorable range contains that point,
+   * it opens the next base snapshot, whose uncompacted history may still cover it.
    */
   async #replayNear(point: KeyPoint, isExact = false): Promise<ArchiveReplay> {
     const [span, current] = [this.#spanOf(point), this.#current];
@@ -218,7 +218,10 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
     return replay;
   }
 
-  /** Applies the log up to `last`, but only until the next base: memory then holds no more than after a restore. */
+  /**
+   * Replays the log up to revision `last`, but stops at the next base snapshot to bound memory. Resolves to the
+   * revision reached.
+   */
   async #extend(replay: ArchiveReplay, from: Revision, last: Revision): Promise<Revision> {
     const span = this.#intactCatalogue().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);

@@ -92,7 +92,7 @@ export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBat
   return name;
 }
 
-/** Stores a member's hash of its state after an entry. A restore compares its state with it. */
+/** Stores a member's state hash at a log index, against which a restore verifies its own state. */
 export function writeHash(
   store: ObjectStore,
   clusterId: string,

@@ -163,7 +163,8 @@ async function replaySkippingDamage(
     const span = spanBefore(intact, point);
     const refusal = (): RaftKvError => unrestorableError(reading.store.location, all, damaged, asked, span);
     if (span === null || !spanReaches(span, point, all)) {
-      // A listing during a merge can lack both the old objects and the new one.
+      // List again before reporting a gap. A listing during a merge can miss both the small log objects and the merged
+      // one.
       if (all !== cluster || all.gaps.length === 0) throw refusal();
       all = await relistHistory(reading, all, damaged);
       continue;
@@ -201,7 +202,7 @@ async function relistHistory(
   return historyCatalogueOf(before.clusterId, [...objects, ...gone], before);
 }
 
-/** Returns the error for a point that cannot be restored. `span` is the last intact span before the point. */
+/** Returns the error for a point that cannot be restored. `span` is the last restorable range of the log before the point. */
 function unrestorableError(
   location: string,
   all: HistoryCatalogue,

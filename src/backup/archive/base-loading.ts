@@ -11,7 +11,10 @@ import type { ScratchFile } from "./scratch-file.ts";
 /** The files that receive the base's segments. The restored store reads its values from them. */
 export interface BaseFiles {
   readonly shared: ScratchFile;
-  /** Creates a file for the values of one segment, which a new member can take over. null: they go to `shared`. */
+  /**
+   * Creates a separate file for a segment's values, which a new member can adopt without copying. If null, values go to
+   * `shared`.
+   */
   readonly createOwn: (() => Promise<ScratchFile>) | null;
 }
 
@@ -56,7 +59,7 @@ async function* checkpointOf(reader: PrefetchingReader): AsyncGenerator<Uint8Arr
   }
 }
 
-/** Cuts a stream without copying. The next chunk is fetched and decompressed while the last one is used. */
+/** Reads slices of a stream without copying. The next chunk is fetched and decompressed while the current one is used. */
 class PrefetchingReader implements AsyncDisposable {
   readonly #chunks: AsyncIterator<Uint8Array>;
   readonly #onBytes: (bytes: number) => void;

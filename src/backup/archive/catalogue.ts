@@ -47,11 +47,11 @@ export interface Gap {
   readonly before: ArchivePosition | null;
   /** The range of entries that no object has. null if `after` is null, because then a base is what is missing. */
   readonly missing: readonly [first: LogIndex, last: LogIndex] | null;
-  /** The log objects in the gap, which no base leads to. */
+  /** The log objects in the gap. They cannot be replayed, because no unbroken log connects them to a base snapshot. */
   readonly stranded: readonly LogObject[];
 }
 
-/** One history of a cluster. */
+/** The archived objects of one history of a cluster, and the ranges that they can restore. */
 export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
@@ -158,7 +158,10 @@ function gapsOf(
   });
 }
 
-/** Returns the stored size of the newest base, and of the log after it. A new base is due when the second reaches the first. */
+/**
+ * Returns the stored sizes of the newest base snapshot and of the log after it. A new snapshot is due when the log is
+ * as large.
+ */
 export function sizesSinceBase({ bases, logs }: RestorableSpan): {
   readonly baseBytes: number;
   readonly logBytes: number;

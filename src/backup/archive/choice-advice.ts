@@ -9,7 +9,10 @@ export function exactId({ clusterId, branch }: HistoryCatalogue): string {
   return `${clusterId}.${branch}`;
 }
 
-/** `archiveArguments` are the location of the archive, and the flags that open it. */
+/**
+ * Returns the command line that saves a history's latest state. `archiveArguments` are the archive's location and
+ * access flags.
+ */
 export function saveLatestCommand(history: HistoryCatalogue, archiveArguments: readonly string[]): string {
   const from = ["--from", ...archiveArguments, "--from-cluster", exactId(history)];
   return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);

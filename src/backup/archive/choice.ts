@@ -97,7 +97,7 @@ export function findOriginNote(
 /**
  * Returns whether `child` supersedes `other`. It does if it has all of its entries. A restored or forced cluster also
  * supersedes its parent and earlier histories that never had a key, unless they kept running. A standby supersedes its
- * own empty history from before its load.
+ * own empty history from before it copied its source.
  */
 function replaces(
   child: HistoryCatalogue,
@@ -121,7 +121,10 @@ function hasRunConcurrently(history: HistoryCatalogue, later: HistoryCatalogue):
   return findOriginNote(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
-/** Returns whether `child` may have made `revision` after diverging. An entry makes at most one revision: the rest is a bump. */
+/**
+ * Returns whether `child` may have created `revision` after it diverged from `parent`. A log entry adds at most one
+ * revision, so any larger increase was skipped by a revision bump.
+ */
 function mayHaveMadeRevision(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
   const [shared, first] = [findOriginNote(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
@@ -138,7 +141,7 @@ export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint
   );
 }
 
-/** Returns the histories that a point can mean. */
+/** Returns the histories that may contain the requested restore point. A null point means the latest state. */
 export function candidateHistories(
   clusters: readonly HistoryCatalogue[],
   point: ArchivePoint | null,
@@ -261,7 +264,7 @@ export function startTimeMs({ first, bases, logs }: RestorableSpan): number {
   return times.reduce((least, time) => (time > 0 ? Math.min(least, time) : least), Infinity);
 }
 
-/** Returns the last span that begins at or before the point; null if there is none. */
+/** Returns the last restorable range of the log that begins at or before the restore point, or null. */
 export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): RestorableSpan | null {
   const found = spans.findLast((span) => {
     if (point.kind === "time") return startTimeMs(span) <= point.timeMs;
@@ -270,7 +273,7 @@ export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): Re
   return found ?? null;
 }
 
-/** Returns whether a span that begins before the point reaches it. `all` has the damaged objects, too. */
+/** Returns whether a restorable range that begins before the restore point extends to it. `all` includes damaged objects. */
 export function spanReaches(
   { last, logs }: RestorableSpan,
   point: ArchivePoint,
@@ -282,7 +285,8 @@ export function spanReaches(
       point.revision <= last.revision ||
       logs.some(({ index, revision }) => index === last.index && revision === 0)
     );
-  // For a time after the end of the archive, see `endsBeforeTime`.
+  // A time after the archive's last entry is accepted here. `endsBeforeTime` checks later that the cluster was idle
+  // until then.
   if (point.timeMs <= last.timeMs || last.index >= lastKnownIndex(all)) return true;
   return all.objects.some(
     (next) => next.kind === "log" && next.firstIndex === last.index + 1 && next.firstTimeMs > point.timeMs,

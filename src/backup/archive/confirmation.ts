@@ -19,7 +19,10 @@ export interface HashCheckContext {
   readonly damaged: DamagedObjects;
 }
 
-/** Advances a new replay to the last hash that is before the point for certain. Rejects with RaftKvError "corruption" if it differs. */
+/**
+ * Replays up to the last stored state hash that certainly precedes the restore point. Rejects with RaftKvError
+ * "corruption" if the replayed state has another hash.
+ */
 export async function confirmBefore(
   context: HashCheckContext,
   replay: ArchiveReplay,

@@ -43,7 +43,7 @@ export function coverageText(history: HistoryCatalogue): string {
   return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}${rest}`;
 }
 
-/** Names what is missing, as far as the names of the other objects tell. */
+/** Returns a message that names the objects whose absence causes a gap. */
 export function missingText(clusterId: string, { missing, stranded }: Gap, branch: number = 1): string {
   const folder = historyFolder({ clusterId, branch });
   if (missing === null) return `no base in ${folder}/base/ comes before ${stranded[0]?.name}`;

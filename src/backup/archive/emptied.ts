@@ -3,7 +3,10 @@ import type { HistoryCatalogue } from "./catalogue.ts";
 import { findOriginNote } from "./choice.ts";
 import { lastKeyCount } from "./coverage-text.ts";
 
-/** Returns the last history with keys that `own` has replaced without its data; null if there is none, or `own` has no base yet. */
+/**
+ * Returns the last history with keys that was lost when the cluster `own` started empty. Returns null if there is none,
+ * or if `own` has no base snapshot yet.
+ */
 export function emptiedHistory(
   all: readonly HistoryCatalogue[],
   own: HistoryCatalogue,

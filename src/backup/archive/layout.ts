@@ -78,14 +78,18 @@ interface NoteFormat {
   readonly format?: 1;
 }
 
-/** Returns the `format` field of a note's name. A cluster has a lineage from cluster version 4 on. */
+/**
+ * Returns the `format` field for a marker object's name: format 1 unless the cluster has a lineage (cluster version 4
+ * or later).
+ */
 export function noteFormat(hasLineage: boolean): NoteFormat {
   return hasLineage ? {} : { format: 1 };
 }
 
 /**
- * A note that this history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began.
- * If `parentIndex` is 0, this history was still running after the other one had begun.
+ * The name of an empty marker object that records where a history branched off. This history shares the entries up to
+ * `index` with the folder `parent`, which ended at `parentIndex` when this history began. If `parentIndex` is 0, the
+ * marker records instead that this history was still running after `parent` had begun.
  */
 export interface OriginName extends HistoryName, NoteFormat {
   readonly kind: "origin";
@@ -96,7 +100,7 @@ export interface OriginName extends HistoryName, NoteFormat {
   readonly timeMs: number;
 }
 
-/** A note that the cluster had no write after entry `index` until `timeMs`. */
+/** The name of an empty marker object, which records that the cluster had no write after entry `index` until `timeMs`. */
 export interface QuietName extends HistoryName, NoteFormat {
   readonly kind: "quiet";
   readonly index: LogIndex;

@@ -14,7 +14,7 @@ const AHEAD_BYTES = 8 * 1024 * 1024;
 
 /**
  * Yields the entries after `index`, one checked object at a time, as far as intact objects lead without a gap. `logs` are sorted by their
- * first entry. A damaged one is noted, and an overlapping one is used instead. Other store errors propagate.
+ * first entry. A damaged object is added to `damaged`, and an overlapping object is used instead. Other store errors propagate.
  */
 export async function* archivedEntriesAfter(
   store: ReadableStore,

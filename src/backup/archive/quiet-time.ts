@@ -6,16 +6,16 @@ import { lastKnownIndex } from "./choice.ts";
 /** Buckets are listed less often than directories, because a listing is billed like an upload. */
 const LIST_BUCKET_MS = 30_000;
 const LIST_DIRECTORY_MS = 3000;
-/** The time allowed for an agent to list the archive, query a member and upload a note. */
+/** The time allowed for an agent to list the archive, query a member, and upload a marker that says the cluster is idle. */
 const NOTE_UPLOAD_MS = 5000;
 const POLL_MS = 1000;
 
-/** Returns how often an agent lists an archive. While the cluster is quiet, a note follows each listing. */
+/** Returns how often an agent lists an archive. While the cluster is idle, the agent stores an idle marker after each listing. */
 export function listingIntervalMs(location: string): number {
   return location.startsWith("s3://") ? LIST_BUCKET_MS : LIST_DIRECTORY_MS;
 }
 
-/** Returns until when a history is known to have had no write after its last entry; 0 if no note tells. */
+/** Returns the time until which the cluster is known to have been idle after its last archived entry; 0 if unknown. */
 export function quietUntilMs(history: HistoryCatalogue, nowMs: number): number {
   const lastIndex = lastKnownIndex(history);
   // Ignore notes from the future and cap each at its storage time, so that one fast clock cannot extend the coverage.
@@ -38,7 +38,7 @@ export async function awaitCoverage(
   { wallMs, pause, onWait }: CoverageWaitOptions,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + NOTE_UPLOAD_MS;
-  // Wait two rounds, because an agent skips a note if a write arrives during its listing.
+  // Wait two listing intervals, because an agent skips its idle marker if a write arrives during a listing.
   const maxWaitMs = 2 * silenceMs;
   const isAwaited = (history: HistoryCatalogue): boolean => {
     const nowMs = wallMs();

@@ -29,7 +29,7 @@ export interface ArchiveReadContext {
   readonly directory: string;
   /** Whether the base's values go to files that a new member takes over without a copy. A killed process leaves them in `directory`. */
   readonly movesSegments?: boolean;
-  /** The default is ScratchFile.create. */
+  /** Creates the temporary files for restored values. Defaults to ScratchFile.create. */
   readonly createScratch?: typeof ScratchFile.create;
   /** Returns the time of day. The default is that of this machine. */
   readonly wallMs?: () => number;
@@ -43,7 +43,7 @@ export class ArchiveReplay implements AsyncDisposable {
   readonly base: BaseObject;
   /** The store has every change from this revision on. */
   readonly baseCompactedRevision: Revision;
-  /** The last entry at which a hash of the cluster has confirmed the replay; 0: none. */
+  /** The last log index at which the replayed state matched a state hash from the cluster; 0 if there is none. */
   confirmedIndex = 0;
   readonly #reading: ArchiveReadContext;
   /** The scratch file for the values of replayed entries. */
@@ -148,7 +148,7 @@ export class ArchiveReplay implements AsyncDisposable {
     return false;
   }
 
-  /** Returns whether the revision is the present one, or another one of the last entry. */
+  /** Returns whether `revision` is the current revision, or one of several that the last applied entry created. */
   hasJustMade(revision: Revision): boolean {
     const present = this.machine.revision;
     return revision === present || (this.#formerRevision < revision && revision < present);

@@ -7,7 +7,7 @@ import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../engine/kv/store/value-segment.ts";
 import type { ReadFile } from "../../engine/storage/fs/file-system.ts";
 
-/** Where the bytes of a spool from `offset` on are in the file. */
+/** Maps a run of a segment's bytes, which begins at `offset` in the segment, to its `position` in the scratch file. */
 interface Extent {
   readonly offset: number;
   readonly position: number;
@@ -65,7 +65,10 @@ export class ScratchFile implements ReadFile {
     this.size += bytes.length;
   }
 
-  /** Begins to sync a complete file that has kept its name. Returns its `moveTo`: see MovableFile. */
+  /**
+   * Starts to sync a finished file that was created with `keepsName`. Returns a function that awaits the sync and
+   * renames the file.
+   */
   finish(): (path: string) => Promise<boolean> {
     const synced = this.#file.sync().then(
       () => null,

@@ -8,12 +8,12 @@ import { stepMatchesStore, everyItem } from "../../engine/kv/standby/apply-step.
 import { complete } from "../../engine/kv/steps.ts";
 import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
-/** Returns the command without what follows the revision; null if it adds no later one. */
+/** Returns a standby's replication command without its changes after `revision`; null if there is nothing to cut. */
 export function cutAfter(revision: Revision, command: Command | null, store: RevisionStore): Command | null {
   if (command?.kind !== "standby" || command.step.action !== "apply") return null;
   const { step } = command;
   if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
-  // Do not truncate a step that the cluster refused: its prefix alone might be accepted.
+  // Do not truncate a replication command that the cluster refused, because the replay might accept its prefix.
   const hasParts = step.parts === 0 || step.parts === store.staged.count;
   if (!hasParts || !complete(stepMatchesStore(store, step))) return null;
   const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));

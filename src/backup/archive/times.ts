@@ -75,8 +75,8 @@ export function mayInclude({ objects }: HistoryCatalogue, timeMs: number, nowMs:
 }
 
 /**
- * Resolves to the entries that a time can mean, and the time of the last one that was read; null if no clock has jumped. `first` is 0
- * for a time before the archive. Store errors propagate.
+ * Resolves to the range of log indexes that may correspond to `timeMs`, and the time of the last entry read; null if no
+ * clock has jumped. `first` is 0 for a time before the archive. Store errors propagate.
  */
 export async function entriesAt(
   store: ReadableStore,

@@ -130,7 +130,7 @@ class Verifier {
     );
   }
 
-  /** Reads the objects that others overlap, or that no base leads to. */
+  /** Checks the objects that the replay did not read, because they are redundant or lie in a gap. */
   async #readTheRest(): Promise<void> {
     const { store, onProgress } = this.#reading;
     for (const object of this.#cluster.objects) {

@@ -9,7 +9,10 @@
 import { STAMP_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 
-/** This many time steps longer than the retention period indicate a rarely written cluster, not clock jumps. */
+/**
+ * If this many intervals between consecutive objects exceed the retention period, the cause is taken to be rare writes,
+ * not clock jumps.
+ */
 const LONG_STEPS = 4;
 
 /** The wall clock, which may be wrong, and a monotonic clock. */
@@ -29,7 +32,10 @@ export interface AgePredicates {
 export class ObjectAges {
   readonly #clocks: AgentClocks;
   readonly #keepMs: number;
-  /** For each observation of the last round, the monotonic time since which it has held. */
+  /**
+   * Maps each fact that the last maintenance run observed, such as an object's existence, to the monotonic time when it
+   * was first seen.
+   */
   #since = new Map<string, number>();
   /** The offset of the trusted wall-clock time from the monotonic clock. */
   #offsetMs = Infinity;
@@ -57,11 +63,11 @@ export class ObjectAges {
     const witnesses = own.objects.length > 0 ? own.objects : all;
 
     /**
-     * Returns an age test by a remote clock, estimated as its latest time in the archive plus the time since that was
-     * first seen.
+     * Returns a test of an object's age by the storage's or the cluster's clock. That clock's current time is estimated
+     * as its latest timestamp in the archive, plus the time since the agent first saw that timestamp.
      */
     const byClock = (name: string, timeOf: TimeOf): HasAge => {
-      // An object from the future is at least as old as this process has known it.
+      // For an object with a timestamp in the future, count the age from when this process first saw it.
       const future = new Map(
         all
           .filter((each) => timeOf(each) > wallMs + STAMP_TOLERANCE_MS)

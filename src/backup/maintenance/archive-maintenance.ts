@@ -19,7 +19,7 @@ import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { markForksDamaged } from "../archive/forks.ts";
 
-/** How long merged objects are kept beside their copy, for readers that listed the archive before the merge. */
+/** How long small log objects are kept after they were merged, for readers that listed the archive before the merge. */
 const GRACE_MS = 10 * 60_000;
 const DELETES_AT_ONCE = 8;
 /** Under a retention lock, every delete is refused. A round stops trying after this many refusals in a row. */
@@ -79,7 +79,8 @@ export class ArchiveMaintenance {
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
-    // Skip folders with a fork, or a gap that may hide one: their newest base replaces only one of the two histories.
+    // Skip folders that mix two diverged histories, or have a gap that may hide this. Their newest base snapshot
+    // replaces only one history.
     const unforked: HistoryCatalogue[] = [];
     for (const each of silent)
       if (each.spans.length <= 1 && (await markForksDamaged(store, each, new Map()))) unforked.push(each);

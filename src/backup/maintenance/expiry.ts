@@ -7,12 +7,12 @@
 import type { ArchiveObject, BaseObject, HistoryCatalogue, ListedObject } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 
-/** Returns whether every clock says that the object is from before the period. */
+/** Returns whether an object is older than the retention period by the clocks of the agent, the storage and the cluster. */
 type IsOld = (object: ArchiveObject) => boolean;
 
 /**
- * Resolves to the expired objects of these clusters. Each keeps its last state: one that
- * has written nothing for long may be quiet, and not gone.
+ * Resolves to the expired objects of these histories. Each history keeps its last state, because a cluster without
+ * recent writes may only be idle.
  */
 export async function expiredObjects(
   own: HistoryCatalogue,
@@ -49,8 +49,8 @@ async function expiredOf(
 }
 
 /**
- * Returns the objects that `anchor` makes redundant. Bases at the same index stay, or two agents could delete each
- * other's choice.
+ * Returns the objects that the base snapshot `anchor` makes redundant. Other snapshots at the same index stay, because
+ * two agents could otherwise each delete the one that the other keeps.
  */
 function objectsBefore(anchor: BaseObject, { objects }: HistoryCatalogue): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));

@@ -25,7 +25,10 @@ const READS_AT_ONCE = 4;
 export interface MergeContext {
   readonly store: ObjectStore;
   readonly checks: ObjectChecks;
-  /** The names of objects that are small only because they compress well. */
+  /**
+   * The names of log objects that have reached the uncompressed size limit. They are not merged again, even if they are
+   * stored small.
+   */
   readonly full: Set<string>;
 }
 
@@ -124,7 +127,10 @@ function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
   return first < 0 ? [] : run.slice(first);
 }
 
-/** Yields groups of objects that can be deleted at once. Their entries are in intact objects for which `isSettled` holds. */
+/**
+ * Yields groups of redundant log objects, which can be deleted. All their entries are also in intact objects that pass
+ * `isSettled`.
+ */
 export async function* coveredLogs(
   checks: ObjectChecks,
   cluster: HistoryCatalogue,
@@ -146,7 +152,10 @@ export async function* coveredLogs(
   }
 }
 
-/** Leaves out the objects that end within `cover` with another running checksum. Each entry is summed about once. */
+/**
+ * Returns the `logs` whose running checksums agree with `cover`, the object that replaces them. Each entry is
+ * checksummed about once.
+ */
 function filterSameHistory(
   logs: readonly LogObject[],
   cover: LogObject,
@@ -169,7 +178,10 @@ function filterSameHistory(
     });
 }
 
-/** Returns objects of `kept` that have all entries of `log` and outrank it; null if there are none. */
+/**
+ * Returns the objects of `kept` that together contain all entries of `log`, or null. Each must have more entries than
+ * `log`, or as many and a higher name.
+ */
 function coversOf(log: LogObject, kept: readonly LogObject[]): readonly LogObject[] | null {
   const covers: LogObject[] = [];
   let at = firstWhere(0, kept.length, (n) => (kept[n]?.index ?? 0) >= log.firstIndex);
@@ -188,7 +200,7 @@ function outranks(a: LogObject, b: LogObject): boolean {
   return moreEntries === 0 ? a.name > b.name : moreEntries > 0;
 }
 
-/** Returns the log objects by their first entry, and the higher rank first. */
+/** Returns the log objects sorted by first index. Among equal first indexes, the object with more entries comes first. */
 function logsOf({ objects }: HistoryCatalogue): readonly LogObject[] {
   const logs = objects.filter((each) => each.kind === "log");
   return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (outranks(a, b) ? -1 : 1));

@@ -23,7 +23,10 @@ import {
 
 const READ_BYTES = 1024 * 1024;
 
-/** A draft that has not grown for so long is removed, whichever machine wrote it. If its writer lives, that one `put` fails. */
+/**
+ * A temporary upload file that has not grown for this long is removed, whichever machine wrote it. If its writer is
+ * still running, that `put` fails.
+ */
 const ABANDONED_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
 
@@ -37,7 +40,10 @@ const CODES: Readonly<Record<string, ErrorCode>> = {
   EPERM: "permissionDenied",
 };
 
-/** The drafts that this process is writing. The pid alone is not enough, because a restarted container reuses it. */
+/**
+ * The temporary upload files that this process is writing. The pid in their names is not enough, because a restarted
+ * container reuses it.
+ */
 const openDrafts = new Set<string>();
 
 export class DirectoryStore implements ObjectStore {
@@ -60,7 +66,7 @@ export class DirectoryStore implements ObjectStore {
     this.#mounts = new MountGuard(this.#root, mountTable);
   }
 
-  /** Notes the volume that the directory is on, as every other call does. From then on, calls fail while it is unmounted. */
+  /** Records which volume holds the directory, as every other call does. Later calls fail while that volume is unmounted. */
   noteVolume(): Promise<void> {
     return this.#attempt("open", "", () => this.#mounts.check());
   }
@@ -217,7 +223,7 @@ export class DirectoryStore implements ObjectStore {
   }
 }
 
-/** Returns whether the draft is from this machine, and its process has ended. */
+/** Returns whether a temporary upload file was written by a process of this machine that has exited. */
 function hasDeadWriter(draftName: string): boolean {
   const [, host, pid] = /^(.*)-(\d+)-\w+$/.exec(draftName) ?? [];
   if (host !== hostname()) return false;

@@ -115,7 +115,8 @@ export class ArchiveKey {
     const decrypter = new (await import("age-encryption")).Decrypter();
     let isUnmatched = false;
     for (const identity of this.#identities.keys()) decrypter.addIdentity(identity);
-    // Identities are tried in order, so this one is asked only if no key fits.
+    // This dummy identity is tried last, so it runs only if no real key fits. It tells a wrong key from an altered
+    // header.
     decrypter.addIdentity({
       unwrapFileKey: (stanzas) => {
         const named = stanzas.find(({ args }) => args[0] === FINGERPRINTS_STANZA)?.args ?? [];

@@ -49,7 +49,7 @@ export class EnvelopeStore implements ObjectStore {
   readonly #smallBytes: number;
   readonly #uploadedSizes = new Map<string, number>();
 
-  /** Blocks above `smallBytes` go to other threads, which the simulator does not have. */
+  /** Blocks above `smallBytes` are compressed on other threads. The limit is a parameter because the simulator has no threads. */
   constructor(store: ObjectStore, key: ArchiveKey | null = null, smallBytes: number = SMALL_BLOCK_BYTES) {
     this.#smallBytes = smallBytes;
     this.location = store.location;
@@ -167,7 +167,8 @@ async function* unpackEnvelope(
     const frame = await take(lengths.readUInt32LE(0));
     checksum = checksumOf(checksum, lengths, frame);
     if (!blockHead.equals(skippableFrame(lengths, checksum))) throw damage("is altered: a checksum differs");
-    // Only now is the head known to be intact. So a later version must keep the layout of the first checksum.
+    // The first checksum also covers the header, so the version is checked only now. Later formats must keep that
+    // checksum's layout.
     if (isFirst) checkHead(head, name, path);
     if (frame.length === 0) break;
     const block = await decompressBlock(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);

@@ -1,7 +1,7 @@
 import { readFile, realpath, stat } from "node:fs/promises";
 import { dirname } from "node:path";
 
-/** Resolves to mount points: at least those at and above the existing `path`. One with several mounts is repeated. */
+/** Resolves to mount points, including all at and above the existing `path`. A mount point appears once for each mount on it. */
 export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
@@ -35,7 +35,7 @@ export class MountGuard {
     const isOtherDirectory = found !== null && this.#hasExisted;
     const hasChanged =
       isOtherDirectory || (this.#identity !== "" && points.length > this.#mountPoints.length);
-    // A concurrent call may have noted this directory already.
+    // Do not count the change twice if a concurrent call has already recorded the new directory.
     if (hasChanged && (found === null || identity !== this.#identity)) this.volume += 1;
     this.#hasExisted = found !== null;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;

@@ -10,7 +10,7 @@ export interface ObjectInfo {
   readonly modifiedMs: number;
 }
 
-/** A stream must not reuse the memory of a chunk that it has yielded. */
+/** An object's bytes, whole or as a stream. A stream must not reuse the memory of a chunk that it has yielded. */
 export type ObjectContent = Uint8Array | AsyncIterable<Uint8Array>;
 
 /**
@@ -52,7 +52,10 @@ export class MissingObject extends RaftKvError {
   }
 }
 
-/** A volume was mounted over the archive, so what a writer knows of it is void. Until `acceptVolume`, only a listing of the whole archive works. */
+/**
+ * Another volume was mounted over the archive, so a writer's earlier listings are invalid. Until `acceptVolume`, only a
+ * listing of the whole archive works.
+ */
 export class ReplacedArchive extends RaftKvError {
   constructor(store: ObjectStore) {
     super("unavailable", `a volume was mounted at ${store.location}`);

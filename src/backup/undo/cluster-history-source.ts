@@ -16,25 +16,28 @@ import {
 } from "./history-source.ts";
 
 /**
- * The target page size. Larger pages use more memory here. Smaller ones load the server, which counts the remaining
- * keys for each.
+ * The target size of one Range response. Larger pages use more memory in this process. Smaller pages load the server,
+ * which counts all remaining keys for each request.
  */
 const PAGE_BYTES = 2 * 1024 * 1024;
-/** A request can only limit the number of keys. If values become larger, a page above this size is refused, and asked for with fewer keys. */
+/**
+ * The size limit of a Range response. A request can only limit the number of keys, so a larger response is refused and
+ * the request repeated with fewer keys.
+ */
 export const MAX_PAGE_BYTES: number = 2 * PAGE_BYTES;
 /** The estimated memory of a key-value pair beyond its bytes. This also exceeds its overhead in a message. */
 const OVERHEAD_BYTES = 256;
 /** The number of keys of the first page, and how many times more the next page may have. */
 const PAGE_GROWTH_FACTOR = 8;
 
-/** The revisions that a cluster has not compacted. */
+/** Reads past revisions from a running cluster, as far as they are not compacted. */
 export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
   readonly #history: HistoryCalls;
   readonly #pager: Pick<EtcdClient, "call">;
 
-  /** `pager` reads the pages of more than one key, and refuses those above MAX_PAGE_BYTES. */
+  /** `pager` is the client for Range calls of more than one key. It must refuse responses above MAX_PAGE_BYTES. */
   constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls, pager: Pick<EtcdClient, "call"> = etcd) {
     this.#pager = pager;
     this.#etcd = etcd;
@@ -151,6 +154,6 @@ function withCompactionAdvice(error: unknown): unknown {
 function etcdRange(range: KeyRange): { readonly key: Buffer; readonly range_end?: Buffer } {
   const only = onlyKeyOf(range);
   if (only !== null) return { key: keyBytes(only) };
-  // No key is empty, so "\0" is the first one. As the end, it means that there is none.
+  // In etcd's API, "\0" as the key is the lowest possible key, and as `range_end` it means no upper bound.
   return { key: keyBytes(range.start || "\0"), range_end: keyBytes(range.end ?? "\0") };
 }

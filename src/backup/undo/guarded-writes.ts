@@ -6,10 +6,10 @@ import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-history-source.t
 import type { StoredKey } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
-/** Below the default limit of a request. A step with a larger value is a transaction by itself. */
+/** The size limit of an undo transaction, below the servers' default request limit. A larger value is written alone. */
 const TRANSACTION_BYTES = 1024 * 1024;
 
-/** Splits steps into groups that fit into one transaction at the default limits. */
+/** Splits the planned key writes into groups that each fit into one transaction at the default limits. */
 export function transactionsOf(steps: readonly UndoStep[]): readonly (readonly UndoStep[])[] {
   const groups: UndoStep[][] = [];
   let bytes = 0;
@@ -31,7 +31,10 @@ export function halvesOf<T>(items: readonly T[]): readonly [readonly T[], readon
   return [items.slice(0, items.length >> 1), items.slice(items.length >> 1)];
 }
 
-/** Applies all steps in one revision, and resolves to it; to null if a guard has failed, and nothing was changed. */
+/**
+ * Writes the keys in one transaction, and resolves to its revision. Resolves to null without writing if any key's mod
+ * revision has changed.
+ */
 export async function writeGuarded(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],
@@ -47,7 +50,10 @@ export async function writeGuarded(
   return succeeded ? Number(header.revision) : null;
 }
 
-/** Resolves to what `judge` makes of each step and its present key. The values are not kept: they may be far larger than those of the steps. */
+/**
+ * Reads the current state of each step's key, and resolves to the results of `judge`. The values are not kept, because
+ * they may be very large.
+ */
 export async function mapCurrentKeys<T>(
   etcd: Pick<EtcdClient, "call">,
   steps: readonly UndoStep[],

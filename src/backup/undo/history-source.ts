@@ -1,4 +1,4 @@
-/** What `history`, `undo` and --at read, from a cluster or from an archive. */
+/** The interface through which `history`, `undo` and --at read past revisions, from a cluster or from an archive. */
 import { unreachable } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -48,7 +48,7 @@ export interface HistorySource {
   leaseTtl(lease: LeaseId, revision: Revision): Promise<number | null>;
 }
 
-/** The revision that a PastPoint means. */
+/** The revision that corresponds to a time or revision given by the user. */
 export interface ResolvedPoint {
   readonly revision: Revision;
   /** When the revision was committed. null: unknown. */
@@ -66,8 +66,8 @@ export async function newestRevision(past: HistorySource): Promise<Revision> {
 }
 
 /**
- * Resolves to the starting point of the changes since `since`, or of all for null. Its outcome is "compacted" if some
- * may be gone.
+ * Resolves to the revision from which to list the changes since `since`, or all changes for null. The outcome is
+ * "compacted" if some of those changes may be gone.
  */
 export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<RevisionTime> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
@@ -117,7 +117,10 @@ export function ambiguousTime(
   );
 }
 
-/** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
+/**
+ * Resolves a user's time or revision to a readable revision. Otherwise rejects with a RaftKvError that names the
+ * nearest readable revision.
+ */
 export async function findPoint(
   past: HistorySource,
   point: PastPoint,

@@ -6,7 +6,7 @@ import { newestRevision, type HistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /**
- * The keys that other clients have deleted since a revision. A comparison cannot tell a key that has stayed missing from one that
+ * The keys that other clients have deleted since a revision. A Txn compare cannot tell a key that has stayed missing from one that
  * was put and deleted again, so an undo reads that from the history before it brings keys back.
  */
 export class LaterDeletions {
@@ -22,7 +22,10 @@ export class LaterDeletions {
     this.#own = own;
   }
 
-  /** Widens the range to include a step that recreates a key. Call it for all steps before the first `catchUp`. */
+  /**
+   * Adds a key that the undo will recreate to the range that is checked for deletions. Call it for all steps before the
+   * first `catchUp`.
+   */
   cover({ key, guard }: UndoStep): void {
     if (guard !== 0) return;
     const after = `${key}\0`;
@@ -34,7 +37,7 @@ export class LaterDeletions {
     return this.#keys.has(key);
   }
 
-  /** Reads the deletions up to the newest revision of `past`. Those that it has compacted are passed over. */
+  /** Reads the deletions up to the newest revision of `past`, skipping revisions that are compacted. */
   async catchUp(past: HistorySource): Promise<void> {
     if (this.#range === null) return;
     const range = this.#range;

@@ -33,7 +33,10 @@ const MAX_TIME_MS = 8.64e15;
 /** A value of TZ in the form of POSIX, without daylight saving time. Its offset counts westwards. */
 const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)?$/i;
 
-/** Returns the zone in which times are printed. They name their offset, so UTC can stand in for an unknown zone. */
+/**
+ * Returns the time zone for printed times. UTC is a safe fallback for an unknown zone, because each printed time
+ * includes its offset.
+ */
 export function localZone(): string {
   return zoneOf(process.env["TZ"]) ?? "UTC";
 }
@@ -56,8 +59,9 @@ export function zoneOf(tz: string | undefined): string | null {
 }
 
 /**
- * Returns what a text means at `nowMs`; null if it has no known form. A time without a zone is in `zone`, and one without a day is
- * of today. Throws RaftKvError for a time that the clocks of the zone show twice, or never, and for one that needs `zone` if that is null.
+ * Parses a revision or a time, relative to `nowMs`; returns null for an unknown form. The time zone defaults to `zone`,
+ * and the day to today. Throws RaftKvError for a local time that daylight saving repeats or skips, and for a time
+ * without a zone if `zone` is null.
  */
 export function parsePastPoint(typed: string, nowMs: number, zone: string | null): PastPoint | null {
   const text = typed.trim().replaceAll(/\s+/g, " ");

@@ -1,4 +1,4 @@
-/** What an undo has to do to each key, found from the past alone. */
+/** Computes the steps of an undo. A step is a conditional put or delete of one key. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
@@ -18,12 +18,12 @@ export interface UndoStep {
 const BATCH_STEPS = 4096;
 const BATCH_BYTES = 4 * 1024 * 1024;
 
-/** Returns whether a key is as the step would leave it. `present` is null for a missing key. */
+/** Returns whether a key already has the value and lease that the undo would write. `present` is null for a missing key. */
 export function isDone({ value, lease }: UndoStep, present: StoredKey | null): boolean {
   return value === (present?.value ?? null) && lease === (present?.lease ?? NO_LEASE);
 }
 
-/** Yields the steps that take back a revision. `onPartial` is called if the user may not read all of the range. */
+/** Yields the puts and deletes that revert a revision. `onPartial` is called if the user may not read all of the range. */
 export async function* stepsToRevert(
   past: HistorySource,
   range: KeyRange,
@@ -58,7 +58,7 @@ export async function* stepsToRevert(
   }
 }
 
-/** Yields the steps that turn the present keys into the wanted ones. Both come in the order of the keys. */
+/** Yields the puts and deletes that turn the current keys into the wanted keys. Both inputs must be sorted by key. */
 export async function* stepsBetween(
   presentKeys: AsyncIterable<readonly StoredKey[]>,
   wantedKeys: AsyncIterable<readonly StoredKey[]>,
@@ -82,7 +82,7 @@ export async function* stepsBetween(
       steps.push(step);
       bytes += key.length + (step.value?.length ?? 0);
     }
-    // Yield regularly even without steps, so that the caller can notice an interruption.
+    // Yield regularly even if no key differs, so that the caller can notice an interruption.
     if ((compared += 1) < BATCH_STEPS && bytes < BATCH_BYTES) continue;
     yield steps;
     [steps, bytes, compared] = [[], 0, 0];

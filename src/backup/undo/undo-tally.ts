@@ -22,7 +22,7 @@ export const SKIP_REASONS = [
 const MAX_LISTED = 10_000;
 const MAX_SAMPLES = 20;
 
-/** Counts the keys of a plan, or of what was done, and keeps the first ones. */
+/** Counts the keys of a planned or applied undo by outcome, and keeps the first keys for the report. */
 export class UndoTally {
   readonly counts: Record<KeyOutcome, number> = {
     put: 0,

@@ -52,11 +52,11 @@ const TRANSIENT_ERRORS: ReadonlySet<string> = new Set(["unavailable", "unknownOu
 
 export class UndoOperation {
   readonly planned = new UndoTally();
-  /** What `apply` has done, also if it has rejected. */
+  /** The outcomes of the keys that `apply` has handled so far. They stay valid if `apply` rejects. */
   readonly applied = new UndoTally();
   /** The revisions that `apply` has written. */
   readonly revisions = new Set<Revision>();
-  /** Whether an answer was lost, so that `revisions` may lack some. */
+  /** Whether a transaction's response was lost. `revisions` may then be incomplete. */
   hasLostAnswer = false;
   /** Whether the user may read only a part of the range. */
   isPartial = false;
@@ -84,7 +84,7 @@ export class UndoOperation {
     if (source !== cluster && kind === "revision") await undo.#deletions.catchUp(source);
     await undo.#deletions.catchUp(cluster);
     await undo.#inRounds(async (round) => {
-      // Steps for --to were just computed from the current keys, so those need no second read.
+      // With --to, the plan was just computed from the current keys, so the keys need not be read again.
       const fates = await Promise.all(round.map((steps) => undo.#outcomesOf(steps, kind === "revision")));
       for (const [step, fate] of fates.flat()) undo.planned.add(step, fate);
       context.onProgress("checking", undo.planned.total);
@@ -92,7 +92,7 @@ export class UndoOperation {
     return undo;
   }
 
-  /** Writes the plan. On failure, waits for in-flight calls and then rejects with RaftKvError. */
+  /** Applies the planned writes to the cluster. On failure, waits for in-flight calls and then rejects with RaftKvError. */
   async apply(): Promise<void> {
     const { cluster, onProgress } = this.#context;
     this.revisionBefore = await this.#withRetries(() => newestRevision(cluster));
@@ -131,7 +131,10 @@ export class UndoOperation {
     if (waiting.length > 0) await next();
   }
 
-  /** Applies the steps, retrying until each is written or skipped. `isStale` means that some guards are known to fail. */
+  /**
+   * Writes the keys, retrying until each is written or skipped. `isStale` means that some keys may have changed, so
+   * they are read first.
+   */
   async #write(all: readonly UndoStep[], isStale = false): Promise<void> {
     const { etcd, cluster } = this.#context;
     let [steps, failures, refusals, isDoubtful] = [all, 0, 0, false];
@@ -172,7 +175,10 @@ export class UndoOperation {
     }
   }
 
-  /** Resolves to the outcome of each step. Without `mustRead`, guards are assumed to hold unless a key was deleted since. */
+  /**
+   * Resolves to what the undo should do with each key. Without `mustRead`, the keys are assumed unchanged since
+   * planning, unless one was deleted since.
+   */
   async #outcomesOf(
     steps: readonly UndoStep[],
     mustRead: boolean,
@@ -216,7 +222,7 @@ export class UndoOperation {
     }
   }
 
-  /** Throws the error unless another attempt is worth it. */
+  /** Waits before a retry. Rethrows `error` if it is permanent, the undo was interrupted, or no retries remain. */
   async #pauseAfter(error: unknown, failures: number): Promise<void> {
     const { signal, mayRetry } = this.#context;
     const isTransient = error instanceof RaftKvError && TRANSIENT_ERRORS.has(error.code);

@@ -32,7 +32,8 @@ type Credentials = NonNullable<S3ClientConfig["credentials"]>;
 const CREDENTIAL_FIELDS = /^(?:aws_access_key_id|role_arn|credential_\w+|sso_\w+|login_session)$/;
 
 /**
- * Reads the variables and files. A request fails after `silenceMs` without a byte, and is not retried. `bucketRegion` is the region that
+ * Creates an S3 client from the settings, the AWS environment variables and the profile. A request fails after
+ * `silenceMs` without a byte, and is not retried. `bucketRegion` is the region that
  * S3 has named, if any. Rejects with RaftKvError.
  */
 export async function createS3Client(
@@ -85,12 +86,15 @@ export async function createS3Client(
     requestChecksumCalculation: "WHEN_REQUIRED",
     responseChecksumValidation: "WHEN_REQUIRED",
     expectContinueHeader: false,
-    // Otherwise the SDK prints a line to the console for each upload that fails.
+    // Silence the SDK, which would print a line to the console for each failed upload.
     logger: { debug() {}, info() {}, warn() {}, error() {} },
   });
 }
 
-/** Returns the first source that is configured. If it fails, no other is tried, because that would be another identity. */
+/**
+ * Returns the first configured source of AWS credentials. If it fails, no other is tried, because that could change the
+ * identity.
+ */
 function credentialsOf(settings: S3Settings, profile: Profile, clientConfig: S3ClientConfig): Credentials {
   const [accessKeyId, secretAccessKey] = [
     envVariable("AWS_ACCESS_KEY_ID"),

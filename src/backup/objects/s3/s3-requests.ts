@@ -9,7 +9,7 @@ export interface S3RetryPolicy {
   readonly attempts: number;
   /** The longest pause before the second attempt. It doubles with each attempt. */
   readonly backoffMs: number;
-  /** An attempt fails when no byte has moved for so long. */
+  /** The idle timeout: an attempt fails when no byte is sent or received for this long. */
   readonly silenceMs: number;
 }
 
@@ -96,7 +96,7 @@ export class S3Requests {
     });
   }
 
-  /** Resolves when the next attempt is due. Rejects as `send` if there is none. */
+  /** Waits before the next attempt. Rejects with RaftKvError if `cause` is permanent or no attempts remain. */
   async backOff(what: string, cause: unknown, attempt: number): Promise<void> {
     const code = codeOf(cause);
     // The next request reads the credentials again, because their file may have changed.

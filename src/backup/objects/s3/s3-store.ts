@@ -30,7 +30,10 @@ import { S3_RETRY_POLICY, s3ErrorName, S3Requests, type S3RetryPolicy } from "./
 
 const MIB = 1024 * 1024;
 const MIN_PART_MIB = 8;
-/** S3 accepts 10,000 parts. The rest is a margin for the envelope. */
+/**
+ * The number of parts that a large upload aims for. S3 accepts 10,000, which leaves a margin for checksum and
+ * encryption overhead.
+ */
 const PLANNED_PARTS = 9000;
 const PARTS_IN_FLIGHT = 2;
 /** Multipart uploads older than this are aborted, because the parts left by a dead agent are invisible but billed. */
@@ -56,7 +59,7 @@ export class S3Store implements ObjectStore {
     this.#prefix = folders.map((folder) => `${folder}/`).join("");
   }
 
-  /** `location` is s3://bucket/prefix. Rejects with RaftKvError for wrong settings. Sends nothing. */
+  /** Opens the store at s3://bucket/prefix without sending a request. Rejects with RaftKvError for wrong settings. */
   static async open(
     location: string,
     settings: S3Settings,
@@ -124,7 +127,7 @@ export class S3Store implements ObjectStore {
         if (isObjectName(name)) objects.push({ name, size: Size, modifiedMs: LastModified?.getTime() ?? 0 });
       }
       if (page.IsTruncated === false) return sortedByName(objects);
-      // A part of a listing, or the page of some other web server, must not pass for the whole archive.
+      // Fail if the listing is incomplete and cannot be continued. A partial result would look like missing objects.
       if (page.NextContinuationToken === undefined || page.NextContinuationToken === token) {
         throw new RaftKvError(
           "failedPrecondition",
