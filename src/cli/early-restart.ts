@@ -22,7 +22,10 @@ function forbidsOvercommit(): boolean {
   }
 }
 
-/** Lets `pgrep etcd` find this process. Linux names it after the executed file, which is not the link after a re-exec. */
+/**
+ * Sets the process name, so that `pgrep etcd` finds it. After a re-exec, Linux would name it after the executable
+ * instead of the etcd symlink.
+ */
 function takeEtcdName(): void {
   try {
     writeFileSync("/proc/self/comm", "etcd", { flag: "r+" });

@@ -3,7 +3,10 @@ import { oneOf } from "../../base/config/value-reader.ts";
 import { argument, command, type CliCommand } from "../shared/command.ts";
 import { done } from "../shared/result.ts";
 
-/** What may follow the arguments that a pattern matches. The first rule that matches counts; without one, files follow. */
+/**
+ * The completions for a command line that matches `pattern`. The first matching rule wins. Without a match, file names
+ * are completed.
+ */
 interface Rule {
   /** Matched against the complete arguments, each followed by a space, and then "-" if an option is being typed. */
   readonly pattern: string;
@@ -42,7 +45,8 @@ function rulesOf(commands: readonly CliCommand[]): readonly Rule[] {
       const choices = group.map(({ name, summary }) => [name.replace(/.* /, ""), summary] as const);
       return { pattern: `${word} `, choices };
     });
-  // The frontend has no name, so its pattern matches every option and must come last.
+  // The default command, which runs a frontend, has an empty name. Its pattern matches every option, so it must come
+  // last.
   const options = commands
     .toSorted((a, b) => b.name.length - a.name.length)
     .map(({ name, options }): Rule => {

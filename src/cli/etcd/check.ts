@@ -37,8 +37,8 @@ const STDERR = 2;
 const NO_PLAN: ConversionPlan = { cluster: null, data: null, isIncomplete: false };
 
 /**
- * Returns whether `arg` is --check. It counts even after a flag that lacks its value, so that a typo cannot start a
- * conversion.
+ * Returns whether `arg` is --check. It is recognised even after a flag that lacks its value, so that a typo cannot
+ * start the member and convert etcd's data.
  */
 export function isCheckFlag(arg: string): boolean {
   return /^--?check(?:=(?:1|t|true))?$/i.test(arg);

@@ -17,7 +17,7 @@ export interface Setting {
 
 const PARAMETERS: Parameters = SUPPORTED_FLAGS;
 
-/** For each section, the flag that a key in it stands for. */
+/** For each section of the config file, a function that maps a key of the section to a flag name. */
 const SECTIONS: ReadonlyMap<string, (key: string) => string> = new Map([
   [
     "client-transport-security",

@@ -1,7 +1,7 @@
-/** What --help says of the flags that take no effect. */
+/** Builds the --help text about the etcd flags that are ignored or refused. */
 import { REFUSED_FLAGS, IGNORED_FLAGS, type RefusedFlagGroup, type IgnoredFlagGroup } from "./flag-table.ts";
 
-/** Returns the flags, gates and subcommands of a row, as they are typed. */
+/** Returns the flags, feature gates and subcommands of an ignored or refused group, as a user would type them. */
 export function namesIn(row: IgnoredFlagGroup | RefusedFlagGroup): readonly string[] {
   const {
     options = [],

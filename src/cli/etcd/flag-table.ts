@@ -27,7 +27,7 @@ export type EtcdFlags = ValuesOf<typeof SUPPORTED_FLAGS>;
 
 export interface Settings {
   readonly flags: EtcdFlags;
-  /** For each flag that was given, its spelling or its variable. */
+  /** Maps each given flag to where it was set, such as "--data-dir" or "ETCD_DATA_DIR". */
   readonly sources: ReadonlyMap<string, string>;
   /** The ETCD_* variables that match no flag. */
   readonly unknownVariables: readonly string[];
@@ -48,7 +48,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
   return { ...flag(help), read: (text) => (text === null ? null : true) };
 }
 
-/** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
+/** The flags that only RaftKV has. Unlike etcd's flags, they still apply with --config-file, so that file needs no change. */
 export const RAFTKV_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),

@@ -64,7 +64,7 @@ function parseNamedUrl(text: string): NamedUrl | null {
   return url === null ? null : { name, ...url };
 }
 
-/** Returns null if the pattern gives no valid URL for this ordinal. */
+/** Expands an --initial-cluster pattern with `ordinal` in place of {n}. Returns null if the resulting URL is invalid. */
 export function memberAt(pattern: string, ordinal: number): NamedUrl | null {
   const url = parseNamedUrl(pattern.replaceAll("{n}", String(ordinal)));
   return url && { ...url, pattern };

@@ -53,7 +53,7 @@ const OTHER_VARIABLES: ReadonlySet<string> = new Set([
   "ETCD_CLUSTER_SECRET",
 ]);
 
-/** etcd takes this value as "not given", whatever the member's name and URLs are. */
+/** etcd's default for --initial-cluster. etcd treats this value as unset, whatever the member's name and URLs are. */
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
 
 /** Parses etcd's settings. Flags override variables, and --config-file replaces both. Throws UsageError. */
@@ -117,7 +117,10 @@ export function dataDirectoryOf(flags: EtcdFlags): string {
   return resolve(flags["data-dir"] ?? `${flags.name}.etcd`);
 }
 
-/** Removes the tolerated settings that would be refused. Returns their names, and why. */
+/**
+ * Removes invalid settings that release 0.1 ignored, so that they cannot stop an upgraded member. Returns their names
+ * and errors.
+ */
 function dropUnusable(given: Map<string, Setting>): readonly (readonly [name: string, reason: string])[] {
   return [...given.values()].flatMap((setting) => {
     try {
@@ -148,7 +151,7 @@ function currentName(name: string): string {
   return name.replace(/^experimental-/, "");
 }
 
-/** Returns null if the variable stands for no flag. */
+/** Returns the flag name for an ETCD_* environment variable; null if there is no such flag. */
 function flagOf(variable: string): string | null {
   if (!/^ETCD_[A-Z\d_]+$/.test(variable) || OTHER_VARIABLES.has(variable)) return null;
   const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");

@@ -21,7 +21,7 @@ import type { Conversion } from "../../server/options.ts";
 const RESOLVE_MS = 30_000;
 const RESOLVE_PAUSE_MS = 1000;
 
-/** Resolves to null unless the directory has files of etcd. Rejects with RaftKvError. */
+/** Opens etcd's data directory for conversion. Resolves to null if there is nothing to convert. Rejects with RaftKvError. */
 export async function conversionOf(flags: EtcdFlags, directory: string): Promise<Conversion | null> {
   if (!(await needsConversion(new OsFileSystem(), directory))) return null;
   warnNotRestored(
@@ -79,7 +79,7 @@ async function creationIn(flags: EtcdFlags, directory: string, stop: AbortSignal
   });
 }
 
-/** Resolves to how a member without files gets them. Rejects with UsageError. */
+/** Decides from the flags whether a member without data bootstraps, joins or rejoins a cluster. Rejects with UsageError. */
 export async function creationOfFlags(flags: EtcdFlags, stop: AbortSignal): Promise<Creation> {
   const [urls, bump] = [initialUrls(flags), bumpOf(flags)];
   const listed = urls.filter(({ name }) => name === flags.name);
@@ -158,8 +158,8 @@ function warnNotRestored({ restore, "bump-revision": bump }: EtcdFlags, why: str
 }
 
 /**
- * Warns of a WAL without a database, which etcd could rebuild from. This is not an error, because a conversion leaves
- * one too.
+ * Warns if --wal-dir has an etcd WAL but the data directory has no database. etcd could rebuild its data from the WAL,
+ * but RaftKV starts empty. This is not an error, because an earlier conversion also leaves the WAL behind.
  */
 async function warnOfUnusedLog({ "wal-dir": logDirectory }: EtcdFlags, directory: string): Promise<void> {
   if (logDirectory === null || (await logFilesIn(new OsFileSystem(), logDirectory)).length === 0) return;

@@ -22,7 +22,7 @@ const STREAMS: ReadonlyMap<string, number> = new Map([
 const DEFAULT_MAX_MIB = 100;
 const DAY_MS = 86_400_000;
 
-/** Calls `use` with the flags, and retries with defaults if it rejects logging flags that release 0.1 ignored. */
+/** Calls `use` with the flags. If logging flags that release 0.1 ignored make it fail, retries with their defaults. */
 export function withUsableLogFlags<T>(settings: Settings, use: (flags: EtcdFlags) => T): Promise<T> {
   return withFlagFallback(settings, ["log-outputs", "log-output", "enable-log-rotation"], (flags) =>
     withFlagFallback({ ...settings, flags }, ["enable-log-rotation"], use),

@@ -140,7 +140,7 @@ export async function clientPorts(flags: EtcdFlags, directory: string): Promise<
   // Validate cipher suites even without TLS, as etcd does.
   if (tls === null) protocolOf(flags);
   const portsOf = (urls: readonly ServerUrl[], serves: ClientPort["serves"]): readonly ClientPort[] =>
-    // One address can have both http and https.
+    // Group the URLs by address, because one port can serve both http and https.
     Array.from(Map.groupBy(urls, withoutScheme).values(), (same) => ({
       hosts: hostsOf(same.slice(0, 1), all),
       port: same[0]?.port ?? 0,
@@ -155,7 +155,10 @@ export async function clientPorts(flags: EtcdFlags, directory: string): Promise<
   ];
 }
 
-/** Resolves to whether only members with a certificate are admitted. Rejects as `peerPort`, but creates no certificate. */
+/**
+ * Validates the peer port flags like `peerPort`, without creating a certificate. Resolves to whether peers must present
+ * a certificate.
+ */
 export async function checkPeerPort(flags: EtcdFlags, directory: string): Promise<boolean> {
   if (!createsCertificate(flags, "peer-"))
     return acceptsOnlyCertificates((await peerPort(flags, directory)).listening);

@@ -16,12 +16,16 @@ import { hasData } from "./initial-cluster.ts";
 import type { DiscoveredIdentity } from "./peers/own-identity.ts";
 import { hasCa } from "./tls-flags.ts";
 
-/** Resolves to root's initial password, or null. A bad one is a UsageError only without data, as only a new cluster uses it. */
+/**
+ * Resolves to root's initial password, or null. An invalid password is only a warning if the member has data, because
+ * only a new cluster uses it.
+ */
 export async function rootPasswordOf(
   flags: EtcdFlags,
   environment: EnvVariables,
 ): Promise<ByteString | null> {
-  // Under Bitnami's entry script, leave root to the script, which fails if authentication is already enabled.
+  // If Bitnami's entry script started this process, that script creates the root user. It fails if authentication is
+  // already enabled.
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
@@ -79,7 +83,10 @@ export function systemWithSecret(
   return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
 }
 
-/** Throws UsageError, which names `source`, if the file is unreadable or has no text. */
+/**
+ * Reads a file with a password or secret. Throws UsageError, which names the flag `source`, if the file is unreadable
+ * or empty.
+ */
 export function readSecretFlagFile(path: string, source: string): Buffer {
   let bytes;
   try {

@@ -11,13 +11,19 @@ import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 
 const MARKER_FILE = "verify-peer-addresses";
 
-/** Returns the default for a member that is about to start. Rejects with RaftKvError if its files cannot be read. */
+/**
+ * Resolves to whether peer certificates are checked against their source addresses by default. Rejects with RaftKvError
+ * for unreadable files.
+ */
 export async function checksSourcesByDefault(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
   return fs.exists(join(directory, MARKER_FILE)) || needsConversion(fs, directory);
 }
 
-/** Keeps the default on for later starts. Call it after the start: a conversion can be refused. */
+/**
+ * Writes the marker file that keeps the source address check on for later starts. Call it only after a successful
+ * start, because the conversion of etcd's files may be refused.
+ */
 export async function keepCheckingSources(directory: string): Promise<void> {
   const [fs, path] = [new OsFileSystem(), join(directory, MARKER_FILE)];
   if (fs.exists(path)) return;

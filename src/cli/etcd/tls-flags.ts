@@ -11,7 +11,7 @@ import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";
 import type { EtcdFlags } from "./flag-table.ts";
 
-/** The prefix of the flags for clients, and for members. */
+/** The prefix of the TLS flags: none for the client ports, and "peer-" for the peer ports. */
 export type TlsFlagPrefix = "" | "peer-";
 
 interface SideTls extends TlsOptions {
@@ -53,7 +53,7 @@ export function hasCa(flags: EtcdFlags, side: TlsFlagPrefix): boolean {
   return flags[`${side}trusted-ca-file`] !== null;
 }
 
-/** Returns the options for the ports of one side. Rejects with UsageError and RaftKvError. */
+/** Builds the TLS options of the client ports or the peer ports. Rejects with UsageError or RaftKvError. */
 export async function tlsOptions(flags: EtcdFlags, side: TlsFlagPrefix, directory: string): Promise<SideTls> {
   const [restriction] = certificateRestrictionFlags(flags, side);
   if (restriction !== undefined && !hasCa(flags, side)) {
@@ -69,7 +69,8 @@ export async function tlsOptions(flags: EtcdFlags, side: TlsFlagPrefix, director
   }
   const crl = flags[`${side || "client-"}crl-file`];
   return {
-    // Without a CA nothing is verified, so any certificate can stand in for one.
+    // Without a trusted CA, no certificate is verified, so the member's own certificate serves as a placeholder for
+    // `ca`.
     files: { cert, key, ca: flags[`${side}trusted-ca-file`] ?? cert },
     protocol: protocolOf(flags),
     allowedNames: allowedNames(flags, side),
@@ -80,7 +81,7 @@ export async function tlsOptions(flags: EtcdFlags, side: TlsFlagPrefix, director
   };
 }
 
-/** Returns the flags that are given and that refuse some certificates. */
+/** Returns the given flags that restrict which certificates are accepted, such as --client-crl-file. */
 export function certificateRestrictionFlags(flags: EtcdFlags, side: TlsFlagPrefix): readonly string[] {
   const names =
     side === ""

@@ -66,7 +66,7 @@ export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess
   throw new RaftKvError("failedPrecondition", `this process must run in a pod of Kubernetes, but ${why}`);
 }
 
-/** All calls reject with RaftKvError "unavailable". A write that rejects may have taken effect. */
+/** A minimal Kubernetes API client. Failed calls reject with RaftKvError "unavailable". A failed write may have taken effect. */
 export class KubernetesApi {
   readonly #access: ApiAccess;
   #failures = 0;
@@ -97,7 +97,7 @@ export class KubernetesApi {
     const seconds = Math.round(jittered(WATCH_MS) / 1000);
     const query = new URLSearchParams({
       watch: "true",
-      // With this selector, a Role can limit the watch to the name.
+      // This selector lets an RBAC Role grant the watch for just this object name.
       fieldSelector: `metadata.name=${name}`,
       // With version "0", the API server answers from its cache instead of its store.
       resourceVersion: "0",
@@ -114,7 +114,7 @@ export class KubernetesApi {
     }
   }
 
-  /** Resolves to null for a status in `refusals`. */
+  /** Makes one API call, and resolves to the returned object; to null if the HTTP status is in `refusals`. */
   async #call(
     method: string,
     resource: Resource,

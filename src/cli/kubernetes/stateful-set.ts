@@ -52,7 +52,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
         ...(refused !== undefined && { refused }),
         ...(grownAt !== undefined && { grownAt: String(grownAt) }),
       };
-      // The record has no owner and no label, so that neither an uninstall nor pruning deletes it.
+      // The ConfigMap has no owner and no label, so that neither an uninstall nor pruning deletes it.
       const metadata = { name: recordName };
       const write =
         former === null

@@ -16,7 +16,10 @@ export class StuckRollout {
     this.#api = api;
   }
 
-  /** Resolves to the pods with an earlier template, if no pod is ready. They only serve as advice, so a failed read leaves its pod out. */
+  /**
+   * Resolves to the pods that still run an older template, if no pod is ready. The list is only used for advice, so a
+   * pod that cannot be read is left out.
+   */
   async outdatedPods({ metadata, spec, status = {} }: ApiObject): Promise<readonly string[]> {
     const { replicas = 0, readyReplicas = 0, updatedReplicas = 0, updateRevision } = status;
     if (readyReplicas > 0 || updatedReplicas >= replicas) return [];

@@ -12,7 +12,7 @@ import { RetryPacer } from "./pacing.ts";
 /** The backoff stays short, because the leader must notice a scale-down within the 20 s that departing members keep running. */
 const READ_BACKOFF: Backoff = { firstMs: 1000, maxMs: 10_000 };
 const WATCH_BACKOFF: Backoff = { firstMs: 2000, maxMs: 60_000 };
-/** A watch that ends sooner counts as a failure. */
+/** A watch that ends sooner than this counts as a failure, and is reopened with backoff. */
 const HEALTHY_WATCH_MS = 30_000;
 
 export class WatchedReader<T> {
@@ -23,7 +23,7 @@ export class WatchedReader<T> {
   #latest: { readonly value: Promise<T>; readonly atMs: number } | null = null;
   #failure: unknown = null;
 
-  /** The result of `read` may depend only on `objects`. */
+  /** `read` must depend only on `objects`, because only their changes invalidate its cached result. */
   constructor(api: KubernetesApi, objects: readonly (readonly [Resource, string])[], read: () => Promise<T>) {
     this.#read = read;
     this.#watches = objects.map(

@@ -73,7 +73,10 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
   return { ...server, files, leftOvers, strangers: names.filter((name) => !isServerData(name)).map(path) };
 }
 
-/** Ignores files that cannot be read: a running server may have deleted them, and today's fields report damage. */
+/**
+ * Returns the release 0.0 fields of one file. Read errors are ignored: a running server may have deleted the file, and
+ * other fields report damage.
+ */
 async function oldFile(fs: FileSystem, file: FileInspection, owner: LogOwner | null): Promise<object> {
   const { path, content } = file;
   const bytes = (await stat(path).catch(() => null))?.size ?? null;

@@ -22,7 +22,7 @@ const IGNORED_VARIABLES =
 const IGNORED_IF_FALSE =
   /^(?:cipher-suites|config-file|discovery(?:-srv|-endpoints)?|host-whitelist|tls-m..-version|wal-dir|.+-allowed-.+|.+-crl-file)$/;
 
-/** Groups of tolerated flags whose values can parse and still be unusable, such as the path of a missing file. */
+/** Groups of flags that fall back to their defaults if a value parses but is unusable, such as the path of a missing file. */
 export const TOKEN_FLAGS = ["auth-token"] as const;
 export const PEER_PORT_FLAGS = ["peer-client-cert-file", "peer-client-key-file"] as const;
 export const CLIENT_PORT_FLAGS = ["client-cert-file", "client-key-file", "listen-client-http-urls"] as const;
@@ -39,7 +39,7 @@ export function isUnsetVariable(name: string, text: string): boolean {
   return text === "" || (text === "false" && IGNORED_IF_FALSE.test(name));
 }
 
-/** Calls `use` with the flags. If that fails, retries with defaults for the tolerated flags among `names`, and warns. */
+/** Calls `use` with the flags. If that fails, warns and retries with defaults for those of `names` that release 0.1 ignored. */
 export async function withFlagFallback<T>(
   { flags, tolerated }: Pick<Settings, "flags" | "tolerated">,
   names: readonly (keyof EtcdFlags)[],

@@ -27,7 +27,7 @@ import { ALLOW_WEAK } from "./options.ts";
 import { withLogin, type LoginOptions } from "./password.ts";
 import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
 
-/** The default of --secret: where servers of this directory keep it. */
+/** The default of --secret: the cluster secret's file in the default state directory. */
 const SECRET_PATH = clusterSecretPath(SETTINGS.Servers.persistent_state_path.default);
 
 /** How often the token is renewed: well below the usual token_lifetime_ms, which only the servers know. */

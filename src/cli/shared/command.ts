@@ -34,7 +34,7 @@ interface CommandHelp {
   readonly summary: string;
   /** Paragraphs that --help prints after the summary. */
   readonly details?: string;
-  /** What --help calls the arguments after "--", for a command that needs some. It gets them as they are. */
+  /** The placeholder in --help for the arguments after "--", if the command takes any. They are passed on unparsed. */
   readonly rest?: string;
   /** Command lines without "raftkv". */
   readonly examples?: readonly string[];
@@ -143,7 +143,7 @@ export function option<T>(
   };
 }
 
-/** Declares an option without a value, which is false when it is not given, and as --NAME=false or --no-NAME. */
+/** Declares a boolean option. It is false if it is absent, or written as --NAME=false or --no-NAME. */
 export function flag(help: string): Parameter<boolean> {
   return { help, placeholder: null, default: null, read: (text) => text !== null && text !== "false" };
 }
@@ -221,7 +221,7 @@ function tokenize(program: string, parameters: Parameters, args: readonly string
     // citty adds an option such as --value-size as valueSize, too.
     const option = name.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
     if (!Object.hasOwn(parameters, option)) {
-      // No option has one dash, so this is an argument such as "-5".
+      // There are no one-letter options, so this must be a positional argument that begins with a dash, such as "-5".
       const isArgument = name.length === 1;
       const known = Object.keys(parameters).filter((each) => !parameters[each]?.isHidden);
       const hint = suggestion(

@@ -87,8 +87,8 @@ function filesOf(options: Options, prefix: "" | "peer-"): CertificateFiles | nul
 }
 
 /**
- * Checks the hosts where a process will listen. If other machines can connect to one of them without TLS, throws RaftKvError
- * "failedPrecondition", or returns true if that is allowed.
+ * Checks whether other machines can connect to a listen host without TLS. If so, returns true with --insecure, and
+ * otherwise throws RaftKvError "failedPrecondition".
  */
 export function checkInsecureExposure(
   role: Role,

@@ -25,7 +25,7 @@ export function keyOrPrefixFields(
 ): { readonly key: Buffer; readonly range_end?: Buffer } {
   if (!isPrefix) return { key };
   const { end } = keysWithPrefix(key.toString("latin1"));
-  // No key is empty, so "\0" is the first one. As the end, it means that there is none.
+  // In etcd's API, "\0" as the key is the lowest possible key, and as `range_end` it means no upper bound.
   return { key: key.length === 0 ? Buffer.of(0) : key, range_end: Buffer.from(end ?? "\0", "latin1") };
 }
 
@@ -33,7 +33,7 @@ export function keyToJson(bytes: Buffer): JsonBytes {
   return bytesToJson(bytes.toString("latin1"));
 }
 
-/** Returns one line for people. Control characters are escaped, and bytes that are not text look as with --json. */
+/** Formats a key as one line of text. Control characters are escaped, and a key that is not text is shown as base64. */
 export function keyToText(bytes: Buffer): string {
   const json = keyToJson(bytes);
   return typeof json === "string" ? printable(json) : JSON.stringify(json);

@@ -1,4 +1,7 @@
-/** How commands name a member. A number is always a server id, as in earlier releases, also where etcdctl has that id for another member. */
+/**
+ * Parses the arguments that name a member. A number is always a server id, as in earlier releases, even if etcdctl
+ * shows the same number as another member's id.
+ */
 import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -28,7 +31,10 @@ export async function resolveServerId(frontend: FrontendClient, given: MemberSel
   throw new RaftKvError("invalidArgument", `${what}: use one of the servers ${choices.join(", ")}`);
 }
 
-/** What the output of a command adds to a server id. Both are empty if the cluster does not report the member. */
+/**
+ * A member's name, address and etcd id for a command's output. Both fields are empty if the cluster does not report the
+ * member.
+ */
 export interface MemberDetails {
   readonly text: string;
   readonly json: object;

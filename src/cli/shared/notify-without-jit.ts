@@ -35,7 +35,10 @@ const CONNECTORS: Readonly<Record<string, readonly string[]>> = {
 /** Sends one message, and returns whether the socket has taken it. */
 export type Send = (text: string) => boolean;
 
-/** Returns how to send to `socket`. May start this program again instead, so call it before the service starts. */
+/**
+ * Returns a function that sends messages to systemd's `socket`. It may re-execute this program, so call it before the
+ * service starts.
+ */
 export function senderWithoutJit(socket: string): Send {
   const descriptor = process.env[DESCRIPTOR];
   delete process.env[DESCRIPTOR];

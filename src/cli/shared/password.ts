@@ -53,7 +53,10 @@ function hasTerminal(): boolean {
   }
 }
 
-/** Resolves to the password in a file, followed by alternative readings of the file for a login to try. "-" is stdin. */
+/**
+ * Resolves to the candidate passwords in a file, which a login tries in order. The first is the normal interpretation.
+ * "-" means stdin.
+ */
 export async function passwordsIn(file: string): Promise<readonly [string, ...string[]]> {
   const bytes = await (file === "-" ? Bun.stdin : Bun.file(file)).arrayBuffer();
   const [password = "", ...others] = loginPasswords(Buffer.from(bytes));

@@ -5,7 +5,7 @@ export type CliResult = FinishedResult | Job | Service;
 
 /** What a command prints. With --json that is `json` alone. */
 export interface Output {
-  /** The result, without its last newline. A string is always escaped, and bytes only at a terminal. */
+  /** The result, without its last newline. Control characters are always escaped in a string, but in bytes only at a terminal. */
   readonly stdout: string | Uint8Array | null;
   /** A remark or an error for people. */
   readonly stderr: string | null;
@@ -17,8 +17,8 @@ export interface Output {
 export interface FinishedResult {
   readonly kind: "done";
   /**
-   * 0: it worked. 1: it failed, or what was asked for does not exist. 2: the command line was wrong. `raftkv lock` has
-   * that of its command.
+   * 0: it worked. 1: it failed, or what was asked for does not exist. 2: the command line was wrong. `raftkv lock`
+   * returns the exit code of the command that it ran.
    */
   readonly exitCode: number;
   readonly output: Output;
@@ -27,7 +27,7 @@ export interface FinishedResult {
 /** Long-running work that Ctrl-C can interrupt. It still returns a result. */
 export interface Job {
   readonly kind: "job";
-  /** The process ends with the exit code of the result, also after a signal. */
+  /** If set, the process exits with the result's code even after a signal, instead of 128 plus the signal's number. */
   readonly ownsExitCode?: true;
   /** Runs the job. After `signal` aborts, it resolves soon with a partial result. Rejects with RaftKvError. */
   run(signal: AbortSignal): Promise<FinishedResult>;

@@ -40,7 +40,7 @@ export function takeNotifySocket(): Send | null {
   return lacksJit() ? senderWithoutJit(socket) : senderTo(socket);
 }
 
-/** Rejects if the message cannot be sent. */
+/** Tells systemd that the service is ready. Rejects if the message cannot be sent. */
 export function notifyReady(send: Send): Promise<void> {
   return notify(send, "READY=1");
 }
@@ -72,7 +72,7 @@ export function extendStartTimeout(
   };
 }
 
-/** `socket` is a path, or "@" and an abstract name. */
+/** Returns a function that sends datagrams to a Unix socket. `socket` is a path, or "@" followed by an abstract name. */
 export function senderTo(socket: string): Send {
   const path = Buffer.from(socket.replace(/^@/, "\0"));
   // Build a little-endian sockaddr_un, as on both supported architectures. An abstract name has no terminating zero.

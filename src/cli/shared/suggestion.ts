@@ -10,7 +10,7 @@ const SYNONYMS: ReadonlyMap<string, string> = new Map([
   ["server", "--mode server"],
 ]);
 
-/** Returns the end of an error message, which names the most similar of `names`; "" if none is similar. */
+/** Returns a "Did you mean" suffix for an error message, with the most similar of `names`; "" if none is similar. */
 export function suggestion(typed: string, names: readonly string[]): string {
   const word = SYNONYMS.get(typed) ?? typed.toLowerCase();
   const allowed = word.replace(/^--/, "").length > 4 ? 2 : 1;
@@ -21,7 +21,7 @@ export function suggestion(typed: string, names: readonly string[]): string {
   return nearest === undefined ? "" : `. Did you mean "${nearest.name}"?`;
 }
 
-/** Counts the characters to add, remove, replace or swap with a neighbour. Any number above `limit` means "more". */
+/** Returns the edit distance, where swapping two adjacent characters is one edit. Results above `limit` are not exact. */
 function editsBetween(a: string, b: string, limit = 2): number {
   if (a === "" || b === "") return a.length + b.length;
   if (a[0] === b[0]) return editsBetween(a.slice(1), b.slice(1), limit);

@@ -1,11 +1,11 @@
 import { coloured } from "./terminal.ts";
 import { printable } from "../../base/observability/printable.ts";
 
-/** null is shown as "-". Columns with numbers are aligned to the right. */
+/** A table cell. null is shown as "-", and columns with numbers are aligned to the right. */
 export type Cell =
   string | number | null | { readonly text: string; readonly colour: "green" | "red" | "yellow" };
 
-/** Longer cells do not widen their column. One key of a megabyte would add as much to every line. */
+/** Cells longer than this do not widen their column. Otherwise one key of a megabyte would pad every line to that length. */
 const MAX_WIDTH = 200;
 
 /** Returns a table for stdout, coloured if that is a terminal. Each row is one line. */

@@ -12,7 +12,10 @@ const ESC = "\u001B";
 /** The values of FORCE_COLOR that turn colours on, as in Node.js. */
 const FORCING_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
 
-/** Stands for ESC in the command's own codes until they are written. It is random, so that no stored text can contain it. */
+/**
+ * A placeholder for ESC in the CLI's own terminal codes, which lets them survive the escaping of output. It is random,
+ * so that no stored text can contain it.
+ */
 const TRUSTED_ESC = crypto.randomUUID();
 
 /** Marks escape codes that the terminal is to obey. Only the functions of this file can print the result. */
@@ -22,7 +25,8 @@ export function trustedCodes(codes: string): string {
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // Validate only at a terminal, because styleText then accesses process.stdout, which `isTerminal` avoids.
+  // Let styleText check stdout's colour support only at a terminal. The check accesses process.stdout, which
+  // `isTerminal` deliberately avoids.
   const validateStream = isTerminal("stdout");
   if (!validateStream && !FORCING_VALUES.has(process.env["FORCE_COLOR"] ?? "0")) return printableLines(text);
   // Load node:util lazily, so that servers, which also import this file, do not keep it in memory.

@@ -23,7 +23,10 @@ const MAX_SECONDS = 3600;
 
 export const freeText: ValueReader<string> = { expected: "text", read: (text) => text };
 
-/** A key or a value. Bytes that are not UTF-8 reach the program as U+FFFD: storing that would alter them. */
+/**
+ * Reads a key or a value. Text with U+FFFD is refused, because the runtime puts that character in place of bytes that
+ * are not UTF-8.
+ */
 export const utf8Text: ValueReader<string> = {
   expected: "UTF-8 text",
   read: (text) => (text.includes("\uFFFD") ? null : text),
@@ -40,7 +43,7 @@ export const filePath: ValueReader<string> = {
   read: (text) => text.replace(/(?<=.)\/+$/, "") || null,
 };
 
-/** Refuses "-", which asks for stdout. */
+/** Reads a directory path. It refuses "-", which conventionally means stdout. */
 export const directoryPath: ValueReader<string> = {
   expected: "the path of a directory",
   read: (text) => (text === "-" ? null : filePath.read(text)),

@@ -41,7 +41,7 @@ export const backupProveCommand = command({
   },
 });
 
-/** Runs `testRestoreArchive` in a child process, which `signal` kills. The keys go through stdin, because their file may be a pipe. */
+/** Runs `testRestoreArchive` in a child process, which `signal` kills. The encryption keys go through stdin, because their file may be a pipe. */
 export async function testRestoreInChild(
   archive: string,
   values: ArchiveValues,

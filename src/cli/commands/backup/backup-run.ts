@@ -100,7 +100,7 @@ export const backupRunCommand = command({
           keepMs: 1000 * values.keep,
         });
         const stopped = agent.run().finally(() => ended.abort());
-        // Wait for the first contact, so that a refusal fails the command instead of only being logged.
+        // Wait until the agent reaches the cluster, so that an error such as denied permission fails the command.
         await Promise.race([stopped, agent.untilFound().then(() => Bun.sleep(0))]);
         if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));
         return { announcement: null, stopped, stop: () => agent.stop() };

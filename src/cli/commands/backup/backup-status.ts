@@ -57,7 +57,10 @@ function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: rea
   ].join("\n");
 }
 
-/** Returns the time of a history's last write or note. A restored cluster without writes has only its origin note. */
+/**
+ * Returns the time of a history's last write or marker object. A restored cluster without writes has only the marker of
+ * its origin.
+ */
 function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
   return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
 }

@@ -13,7 +13,10 @@ const UNITS = { keep: "s", interval: "ms", "prove-every": "s" } as const;
 
 type TimeOption = keyof typeof UNITS;
 
-/** Resolves to the command of a frontend's agent, without --address; to null without --backup-to. Rejects if the agent could not start. */
+/**
+ * Resolves to the command line, without --address, of the backup agent that a frontend spawns; null without
+ * --backup-to. Rejects if the archive cannot be opened.
+ */
 export async function agentCommandOf(
   values: ArchiveValues & { readonly "backup-to": string | null } & Readonly<
       Record<TimeOption, number | null>

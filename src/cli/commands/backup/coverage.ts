@@ -29,7 +29,7 @@ export function clusterText(clusterId: string, rows: readonly Row[]): string {
   return [`cluster ${clusterId}`, ...rows.map(([label, text]) => `  ${label.padEnd(12)}${text}`)].join("\n");
 }
 
-/** Returns the spans and the gaps in the order of the log. */
+/** Returns the output rows for a history's origins, restorable ranges and gaps, in log order. */
 export function coverageRows(history: HistoryCatalogue): readonly Row[] {
   const { spans, gaps } = history;
   const rows: (readonly [index: number, row: Row])[] = [

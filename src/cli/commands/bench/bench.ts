@@ -89,7 +89,7 @@ export const benchCommand = clientCommand({
   }),
 });
 
-/** Returns the addresses of the seeds or, if their cluster has more servers, of all of them. */
+/** Resolves to the addresses of all servers of the cluster. Falls back to the addresses given with --servers. */
 async function allServers(
   dialer: Dialer,
   seeds: readonly Seed[],

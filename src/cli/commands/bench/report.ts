@@ -2,7 +2,7 @@
 import type { RecordableHistogram } from "node:perf_hooks";
 import type { BenchResult } from "./run.ts";
 
-/** A process that uses more of its core than this may be what limits the throughput. */
+/** Above this share of a CPU core, the report warns that the benchmark process itself may limit the throughput. */
 const BUSY_SHARE = 0.9;
 
 const PERCENTILES = [50, 90, 99, 99.9] as const;

@@ -13,7 +13,7 @@ export interface BenchOptions extends WorkloadOptions {
    * its latency counts from then, even if all clients were busy.
    */
   readonly ratePerSecond: number | null;
-  /** Load before the measurement, in which the servers compile their code. */
+  /** How long the load runs before the measurement starts, so that the servers' JIT compilers can warm up. */
   readonly warmUpMs: number;
   readonly durationMs: number;
   /** The measurement also ends after this many calls. */
@@ -31,7 +31,10 @@ export interface BenchResult {
   readonly all: RecordableHistogram;
   /** The number of measured gets that found their key. */
   readonly found: number;
-  /** With a rate: how late a call was sent at most, and the calls that were due but never sent. */
+  /**
+   * With a target rate, the longest delay between a call's scheduled time and its start. `unsent` counts scheduled
+   * calls that never started.
+   */
   readonly longestLagMs: number;
   readonly unsent: number;
   /** The calls that were in flight at an interruption. */
@@ -50,7 +53,7 @@ export interface ErrorCount {
   readonly example: string;
 }
 
-/** After a failure a client without a rate pauses: otherwise refused calls would be repeated thousands of times. */
+/** Without a target rate, a client pauses this long after a failure, so that it does not send failing calls in a tight loop. */
 const PAUSE_AFTER_FAILURE_MS = 10;
 
 const BATCH_KEYS = 1000;
@@ -115,7 +118,7 @@ class Load {
   #answered = 0;
   #found = 0;
   #longestLagMs = 0;
-  /** For each client, when its measured call in flight was due; null if it has none. */
+  /** For each client, the scheduled start time of its in-flight call; null if it has no measured call in flight. */
   readonly #waitingSinceMs: (number | null)[] = [];
   readonly #latencies = { put: createHistogram(), get: createHistogram(), all: createHistogram() };
   readonly #errors = new Map<string, ErrorCount>();

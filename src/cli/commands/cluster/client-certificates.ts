@@ -1,6 +1,6 @@
 /**
- * What `check` reports of the certificates of connected clients. These are notes, not problems: a connection keeps the certificate of
- * its handshake, so the client may have a new one already.
+ * Reports expiring certificates of connected clients for `raftkv check`. They do not fail the check: a connection keeps
+ * the certificate of its handshake, so the client may already have renewed it.
  */
 import { expectedError, RaftKvError } from "../../../base/errors.ts";
 import { isUnimplemented } from "../../../client-core/classify.ts";

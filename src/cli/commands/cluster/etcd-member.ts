@@ -28,7 +28,8 @@ export async function addEtcdMember(
   const peerURLs = urls.map(formatUrl);
   const { member, members } = await etcd.call("Cluster/MemberAdd", { peerURLs, isLearner });
   const cluster = members.flatMap((each) => {
-    // A member has no name before its first start. The new member needs only the URLs of the other ones.
+    // A member has no name before its first start. Its id can stand in, because the new member uses only its peers'
+    // URLs.
     const known = USABLE_NAME.test(each.name) ? each.name : hexadecimal(each.ID);
     return each.peerURLs.map((url) => `${each.ID === member?.ID ? name : known}=${url}`);
   });

@@ -52,7 +52,10 @@ export const newClusterCommand = clientCommand({
   },
 });
 
-/** Resolves to null if there is no cluster. With `mayBeStarting`, a cluster that is being started counts as one without members. */
+/**
+ * Resolves to the members of the frontend's cluster, or null if there is none. With `mayBeStarting`, a cluster that is
+ * still starting gives an empty list.
+ */
 async function presentMembers(
   frontend: FrontendClient,
   mayBeStarting: boolean,
@@ -90,7 +93,7 @@ function question(address: string, present: readonly MemberStatus[], servers: nu
   ].join("\n");
 }
 
-/** Resolves to the directory with the files of the previous cluster; null if there were none. */
+/** Creates a cluster, and resolves to the directory to which the previous cluster's files were moved, or null. */
 async function createCluster(
   frontend: FrontendClient,
   servers: number,

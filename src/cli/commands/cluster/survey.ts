@@ -28,7 +28,7 @@ export interface EndpointSurvey {
   readonly notes: readonly string[];
 }
 
-/** Rejects with the RaftKvError of the first address if none serves a cluster. */
+/** Asks each address for its cluster's status. Rejects with the RaftKvError of the first address if none serves a cluster. */
 export async function surveyEndpoints({
   addresses,
   timeout,

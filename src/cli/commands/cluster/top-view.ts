@@ -1,4 +1,4 @@
-/** What `raftkv top` prints. */
+/** Formats the output of `raftkv top` as tables or JSON. */
 import type { ClientLoad, LoadFigures, MemberLoad, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
 import { formatZonedTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
@@ -41,10 +41,10 @@ const COLUMNS: readonly Column[] = [
   { heading: "LAGGING", rank: 6, text: ({ laggingWatches }) => compactNumber(laggingWatches) },
 ];
 
-/** Columns are dropped until names and examples get these widths. */
+/** In a narrow terminal, numeric columns are dropped until the name column and the example call column get these widths. */
 const NAME_WIDTH = 26;
 const EXAMPLE_WIDTH = 18;
-/** This many columns are kept even if the examples then do not fit. */
+/** This many numeric columns are kept even if the column with a client's example call then does not fit. */
 const MAIN_COLUMNS = 4;
 const MAX_HOSTS = 5;
 
@@ -171,7 +171,7 @@ function loadShareText({ cost, isEstimate }: LoadFigures, { total }: TopReply): 
   return `${isEstimate ? "~" : ""}${percent.toFixed(percent < 9.95 ? 1 : 0)}%`;
 }
 
-/** Returns at most three digits, and a letter for thousands. */
+/** Formats a number with at most three digits and a suffix such as k or M. */
 function compactNumber(value: number): string {
   const power = Math.max(0, Math.min(4, Math.floor(Math.log10(value / 0.9995) / 3)));
   const scaled = value / 1000 ** power;

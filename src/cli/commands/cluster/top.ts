@@ -53,7 +53,7 @@ export const topCommand = clientCommand({
     if (once || at !== null) {
       using connection = new FrontendConnection(address, timeout, dialer);
       const reply = await ask(connection);
-      // Release 0.3 ignores the time, and answers with the present.
+      // Release 0.3 ignores `atMs`, and returns the current load instead.
       if (at !== null && reply.atMs === undefined) throw tooOld(address, "past load");
       return done(topText(reply, { ...screenSize(), rows: Infinity }, at?.zone), topJson(reply));
     }
@@ -81,7 +81,10 @@ function tooOld(address: string, what: string): RaftKvError {
   return new RaftKvError("failedPrecondition", why);
 }
 
-/** Returns a signal that the key q aborts. In a pipe, the keys are left to the other programs, such as a pager. */
+/**
+ * Returns a signal that is aborted when the user presses q. In a pipeline, keyboard input is left to other programs,
+ * such as a pager.
+ */
 function quitKey(): Disposable & { readonly signal: AbortSignal } {
   const quit = new AbortController();
   const keys = isTerminal("stdout") && process.stdin.isTTY && isInForeground() ? process.stdin : null;

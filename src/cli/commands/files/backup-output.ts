@@ -1,4 +1,7 @@
-/** Where `snapshot save`, `export` and `salvage` write to. They replace a file without asking, because cron runs them. */
+/**
+ * Writes the output of `snapshot save`, `export` and `salvage`. These commands replace a file without asking, because
+ * cron runs them.
+ */
 import { readdir, realpath, stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -19,9 +22,10 @@ export function isStdout(file: string): boolean {
 }
 
 /**
- * Writes the chunks to stdout or to a file, and resolves to warnings. A file that is more than twice as large as the new one is
- * kept as FILE.previous: it may be the only backup, and the command typed by mistake for `import`, or the cluster a new, empty one. Rejects
- * with RaftKvError "failedPrecondition" if the file is one of a server, with ClosedPipeError, and as writeOutputFile.
+ * Writes the chunks to stdout or to a file, and resolves to warnings. An existing file that is more than twice as large
+ * as the new content is kept as FILE.previous. It may be the only backup, and the user may have meant `import`, or may
+ * be saving a new, empty cluster. Rejects with RaftKvError "failedPrecondition" if the file belongs to a server, with
+ * ClosedPipeError, and like `writeOutputFile`.
  */
 export async function writeBackup(
   fs: FileSystem,

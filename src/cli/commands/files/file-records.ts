@@ -63,7 +63,8 @@ export async function* textRecords(fs: FileSystem, path: string): AsyncGenerator
     yield isUsersFile
       ? { ...record, users: (record["users"] as Section[]).map(withoutSecrets) }
       : Object.fromEntries(Object.entries(record).map(withoutSecrets));
-    // The commit hint is overwritten in place, so the tail of an older, longer line may follow.
+    // The file with the last known commit index is overwritten in place, so the tail of an older, longer line may
+    // follow.
     if (basename(path) === COMMIT_HINT) return;
   }
 }

@@ -94,7 +94,7 @@ async function printLog(log: LogInspection, asJson: boolean): Promise<FinishedRe
   return damageResult(log.damage);
 }
 
-/** Yields an entry a line, or with --json one document. */
+/** Yields the log as text: one line for each entry, or one JSON document with --json. */
 function* logParts({ entries, damage }: LogInspection, asJson: boolean): Generator<string> {
   const separator = asJson ? "," : "\n";
   if (asJson) yield '{"entries":[';
@@ -118,7 +118,7 @@ async function* jsonLines(records: AsyncIterable<object>): AsyncGenerator<string
   for await (const record of records) yield `${exactJson(record)}\n`;
 }
 
-/** The lines of a checkpoint go to stdout, and the verdict on it and its segments to stderr. */
+/** Prints a checkpoint's records on stdout, and reports on stderr whether the checkpoint or its segments are damaged. */
 async function showCheckpoint(fs: FileSystem, checkpoint: Checkpoint): Promise<FinishedResult> {
   const { path, content, damage: own } = await inspectCheckpoint(fs, checkpoint);
   const damage =

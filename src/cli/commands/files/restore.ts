@@ -34,9 +34,10 @@ export interface RestoredCluster extends Pick<RestoreSource, "archived" | "warni
 }
 
 /**
- * Restores `source`, a snapshot file or what a function opens, to `stateDir`. Rejects with RaftKvError: "corruption" for a damaged file; "failedPrecondition" when
+ * Restores `source`, a snapshot file or what a function opens, to `stateDir`. Rejects with RaftKvError: "corruption"
+ * for a damaged file; "failedPrecondition" when
  * the file is not a snapshot or the directory is not empty; "io" and "diskFull". Then there is no new cluster.
- * `bump` is for a file: see bumpRevision.
+ * `bump` is added to the revision if `source` is a file.
  */
 export async function restoreClusterFiles(
   fs: FileSystem,

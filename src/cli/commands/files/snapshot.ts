@@ -85,7 +85,7 @@ export const snapshotSaveCommand = clientCommand({
         withByteProgress(snapshot.chunks(signal), totalBytes),
       );
       const text = `saved the state at entry ${position.index} to ${outputName(file)}, ${totalBytes} bytes`;
-      // Counting the keys sorts them, so only --json does it.
+      // Count the keys only for --json, because counting has to sort all keys.
       await using saved =
         json && !isStdout(file) ? await openPresentKeys(new OsFileSystem(), file, dirname(file)) : null;
       const { serverId, isConfirmed } = snapshot;

@@ -138,8 +138,8 @@ function errorForSide(name: ClusterAccess["name"], cause: unknown): RaftKvError 
 }
 
 /**
- * Returns a provider that rereads the password file for each login. It also offers the previous password, as the
- * standby may lag.
+ * Returns a provider that rereads the password file for each login. It also offers the previous password, because a
+ * password change may not have reached the standby yet.
  */
 function loginsOf(first: readonly Account[], file: string | null): ClusterAccess["logins"] {
   let latest = first;

@@ -108,7 +108,7 @@ function isSince({ revision, stamp }: HistoryChange, since: PastPoint | null, st
         (start.outcome !== "found" && stamp.timeMs >= since.timeMs);
 }
 
-/** Yields the lines of one table after another. */
+/** Formats the changes as lines of a table. A long history is split into several tables to bound memory. */
 async function* tables(
   pages: AsyncIterable<readonly HistoryChange[]>,
   zone: string,

@@ -57,7 +57,7 @@ async function waitForLock(contender: Contender, signal: AbortSignal): Promise<H
   return await acquire(contender, { deadline: Infinity, signal });
 }
 
-/** Whether another process may already have a lock that was lost. */
+/** Returns whether the lock was lost because its key is gone, in which case another process may already hold it. */
 function isKeyGone({ signal }: HeldLock): boolean {
   return hasCode(signal.reason.cause, "lockLost", "clusterChanged");
 }

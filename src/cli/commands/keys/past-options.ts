@@ -48,7 +48,7 @@ interface Connection {
   readonly dialer: Dialer;
 }
 
-/** The clients connect at their first call. `cleanup` closes them. */
+/** Creates the clients for reading a cluster's history. They connect at their first call, and `cleanup` closes them. */
 export function openCluster(
   { addresses, timeout, dialer }: Connection,
   cleanup: AsyncDisposableStack,
@@ -105,7 +105,7 @@ export async function openHistorySource(
   return (await openArchive(values, point, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
 }
 
-/** What --at and --from have chosen. */
+/** The data source and the revision that --from and --at select. */
 export interface ReadTarget {
   readonly past: HistorySource;
   /** The revision to read; null for the cluster's current keys. */

@@ -44,8 +44,8 @@ export function historyToUndoFrom(
     );
   const usable = own.filter((each) => {
     const shared = sharedIndex(each, running);
-    // Without lineage samples, trust only the newest history: a later one means that the agent could not confirm
-    // continuity.
+    // If no checksum links the archive to the cluster, trust only its newest history. An agent starts a new history
+    // when it cannot confirm that the cluster continues the previous one.
     if (isPastOf(each, running)) return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isBeforeEntry(each, point, shared);
   });
@@ -63,8 +63,9 @@ export function isPastOf({ clusterId, objects }: HistoryCatalogue, running: Runn
 }
 
 /**
- * Resolves to whether the last revision of an archive without lineage samples has the same time in the cluster. Rejects with RaftKvError if
- * it has not, unless the user has named the history to copy keys from it.
+ * Checks that an archive without lineage samples belongs to the cluster, by comparing the commit time of its last
+ * revision on both sides. A mismatch rejects with RaftKvError, unless the user has named the history to copy keys from
+ * it.
  */
 export async function hasSameStamp(
   archive: HistorySource,
@@ -82,8 +83,8 @@ export async function hasSameStamp(
 }
 
 /**
- * Resolves a point in the running cluster's own archive. The cluster maps a time if it can, since it knows about later
- * writes.
+ * Resolves a time or revision to a revision in the running cluster's own archive. A time is looked up in the cluster if
+ * possible, because the cluster also knows the writes that are not archived yet.
  */
 export async function findArchivedPoint(
   archive: HistorySource,

@@ -25,7 +25,7 @@ import { findArchivedPoint, historyToUndoFrom, isPastOf, hasSameStamp } from "./
 import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { sharedIndex } from "../../../backup/archive/ancestry.ts";
 
-/** The pauses between these retries add up to 13 s. */
+/** How often a failed call is retried. With BACKOFF, the pauses add up to 13 s. */
 const MAX_RETRIES = 7;
 const BACKOFF: Backoff = { firstMs: 100 };
 /** How often the progress is printed if stderr is no terminal. */
@@ -206,7 +206,7 @@ class Progress implements Disposable {
     printRemark(text).catch(() => {});
   };
 
-  /** Removes the line, so that the plan can be printed. */
+  /** Records the plan's number of keys, and clears the progress line so that the plan can be printed. */
   planned(total: number): void {
     this.#total = total;
     this.#line[Symbol.dispose]();

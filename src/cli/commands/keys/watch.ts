@@ -49,7 +49,7 @@ export const watchCommand = clientCommand({
       kind: "job",
       async run(signal) {
         using frontend = new FrontendConnection(addresses, timeout, dialer);
-        // A member serves watches also without a leader.
+        // A member serves watches even without a leader, so a watch that calls a member need not wait for one.
         const startsLocally = await isMember(address, timeout, dialer);
         // During an outage, keep waiting for a leader, but fail if no server is reachable.
         const onOutage = async (next: number): Promise<void> => {

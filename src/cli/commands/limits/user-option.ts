@@ -24,7 +24,8 @@ function rewriteUserFlag({ options }: CliCommand, args: readonly string[]): read
       });
     if (value === undefined && typeof options[name]?.placeholder === "string") at += 1;
   }
-  // A password must not become the name of a limit, which is stored and logged. Of two users, root is the login.
+  // A password must not become the name of a limit, which is stored and logged. If --user is given twice, root is taken
+  // as the login.
   const names = users.filter(({ text }) => !text.startsWith("root:"));
   const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
   if (subject?.text.includes(":") === true)

@@ -170,7 +170,7 @@ function supervisingFrontend(
   };
 }
 
-/** Returns the lines for an existing cluster of `size` that --start has not asked for. */
+/** Returns the startup notice for an existing cluster of `size` servers, if --start is missing or asks for another size. */
 function adoptionNotes(size: number | null, requested: number | null): readonly string[] {
   if (size === null || size === requested) return [];
   if (requested === null) {

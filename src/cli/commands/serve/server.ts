@@ -154,7 +154,8 @@ export const serverCommand = command({
       name: "server",
       async start(stop) {
         const isOpen = checkInsecureExposure("server", config, listening.hosts, tls);
-        // Not awaited, because a slow name server must not delay the start.
+        // The check that the server's name resolves to loopback is not awaited, because slow DNS must not delay the
+        // start.
         if (values.listen === null && peers !== null)
           void loopbackNameWarning(id, peers).then(
             (text) => text === null || createLogger("server").warn(text),
@@ -222,7 +223,7 @@ interface CreationValues {
   readonly "new-cluster-id": string | null;
 }
 
-/** Returns how the server gets its files; null when it must have them already. */
+/** Returns whether a server without files should bootstrap, join or rejoin a cluster; null if no flag asks for any of these. */
 function creationOf({
   id,
   bootstrap,

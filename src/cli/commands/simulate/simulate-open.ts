@@ -35,7 +35,8 @@ export function playbackService(run: SingleRunOptions): Service {
 
 async function servePage({ url }: Request): Promise<Response> {
   const { pathname, search } = new URL(url);
-  // There is no cluster for the dashboard to show, and without its query the playground does not load the run.
+  // Redirect to the recorded run. The dashboard at "/" has no cluster to show, and the playground loads the run only
+  // with PAGE's query string.
   if (pathname === "/" || (pathname === "/playground" && search === "")) return Response.redirect(PAGE);
   return (await pageResponse(pathname)) ?? new Response(null, { status: 404 });
 }

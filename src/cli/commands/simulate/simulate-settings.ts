@@ -13,7 +13,7 @@ import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
 import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
-/** An hour of virtual time. */
+/** The upper limit of every duration setting: an hour of simulated time. */
 const MAX_US = 3_600_000_000;
 
 const settingsShape = lazyShape((z) => {

@@ -7,7 +7,7 @@ import { UsageError } from "../../shared/result.ts";
 
 const seedNumber = integer(0, Number.MAX_SAFE_INTEGER);
 
-/** Runs the seeds that a campaign requests on stdin; see sim/campaign/workers.ts. `raftkv --help` does not list it. */
+/** The hidden worker command of `raftkv simulate`. It reads seeds from stdin, and prints a JSON report for each run. */
 export const simulateWorkerCommand = command({
   name: SIMULATE_WORKER_COMMAND,
   summary: 'Run seeds for "raftkv simulate"',

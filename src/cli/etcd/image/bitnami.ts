@@ -1,4 +1,4 @@
-/** What Bitnami's entry script does for a container: its variables, its configuration file and its user. */
+/** Emulates the entry script of Bitnami's etcd image: its environment variables, configuration file and user. */
 import { existsSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { decodeTextFile } from "../../../base/text-encoding.ts";
@@ -11,7 +11,10 @@ export const BITNAMI_DATA = "bitnami/etcd/data";
 const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
 const BITNAMI_UID = 1001;
 
-/** These variables name a file with the value of another one. ETCD_ROOT_PASSWORD_FILE works outside the image, too. */
+/**
+ * Matches the variables NAME_FILE, whose file holds the value of NAME. ETCD_ROOT_PASSWORD_FILE is left out, because it
+ * is an ordinary flag variable.
+ */
 const FILE_VARIABLE =
   /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
 
@@ -52,7 +55,7 @@ export function translateBitnamiEnv(
   return environment;
 }
 
-/** Replaces NAME_FILE and ETCD_CFG_NAME, which win over the plain variable. */
+/** Converts Bitnami's variables NAME_FILE to NAME, and ETCD_CFG_NAME to ETCD_NAME. Both forms override the plain variable. */
 function withPlainNames(given: EnvVariables): Record<string, string | undefined> {
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
@@ -74,7 +77,10 @@ function isYes(text: string = ""): boolean {
   return /^(?:1|yes|true)$/i.test(text);
 }
 
-/** Returns the user for Bitnami's data directory: its owner, or for a new one 1001 if that user can create it. Otherwise root. */
+/**
+ * Returns the uid to run as: the owner of Bitnami's data directory. If the directory is missing, returns 1001 if that
+ * user can create it, and otherwise root.
+ */
 export function userFor(directory: string): number {
   if (existsSync(directory)) return statSync(directory).uid;
   if (!existsSync(dirname(directory))) return userFor(dirname(directory));

@@ -26,7 +26,10 @@ export function isOnVolume({ volumes }: Container, path: string): boolean {
   return volumes.some((volume) => isWithin(withoutLinks(path), volume));
 }
 
-/** Returns whether etcd or RaftKV has used the directory. One that cannot be read counts, so that no member starts empty beside it. */
+/**
+ * Returns whether the directory has data of etcd or RaftKV. An unreadable directory counts as used, so that the member
+ * does not start empty elsewhere.
+ */
 export function isUsed(directory: string): boolean {
   try {
     return readdirSync(directory).some((name) => /^(?:member|raftkv-id|server_\d+(?:\.json)?)$/.test(name));

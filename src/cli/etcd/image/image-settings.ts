@@ -1,6 +1,6 @@
 /**
- * One image stands in for those of etcd and Bitnami, which differ in their data directories and users. So a member chooses both by
- * its volumes. Outside that image, nothing here has an effect.
+ * RaftKV's container image replaces both etcd's image and Bitnami's, which use different data directories and users. A
+ * member chooses its directory and user from the mounted volumes. Outside that image, this file has no effect.
  */
 import { join, resolve } from "node:path";
 import { createLogger } from "../../../base/observability/logger.ts";
@@ -30,7 +30,7 @@ export function readEtcdSettings(
   return { ...settings, ignored, flags: { ...settings.flags, "data-dir": directory } };
 }
 
-/** Returns the directory that has data, or else the first one on a volume. */
+/** Chooses the data directory: the candidate that already has data, or else the first candidate on a mounted volume. */
 function chooseDirectory({ flags, sources }: Settings, container: Container): string {
   const own = dataDirectoryOf(flags);
   const bitnami = join(container.root, BITNAMI_DATA);

@@ -60,7 +60,8 @@ export async function discoverIdentity(
 ): Promise<DiscoveredIdentity> {
   const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
   const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
-  // The directory must not follow the host name, which can change.
+  // Fix the data directory before the name defaults to the host name, so that a new host name does not move the
+  // directory.
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
   if (domain !== null && listed === null) return identityFromDns(settings, machine);
   if (!joins || listed === null) return { flags: given.flags, found: null };
@@ -121,7 +122,10 @@ function ownUrlFromList(
   );
 }
 
-/** Returns the URL of a member that is not listed. If a=http://a.example:2380 is, then d is at http://d.example:2380. */
+/**
+ * Derives the URL of an unlisted member from a listed one. For example, a=http://a.example:2380 gives
+ * http://d.example:2380 for d.
+ */
 function urlLike(other: NamedUrl, name: string, { hostName }: LocalHost): ServerUrl {
   const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
@@ -165,7 +169,7 @@ async function cacheSrvRecord({ flags, found }: DiscoveredIdentity): Promise<voi
   await replaceFile(fs, `${dataDirectoryOf(flags)}/${RECORD_FILE}`, Buffer.from(found.self.url));
 }
 
-/** Returns the peer URLs by which the flags tell this member from the others. */
+/** Returns this member's explicitly configured peer URLs: the advertised URLs, or else the listen URLs without wildcards. */
 function givenUrls({ flags, sources }: Settings): readonly ServerUrl[] {
   const listening = sources.has("listen-peer-urls") ? flags["listen-peer-urls"] : [];
   return flags["initial-advertise-peer-urls"] ?? listening.filter((url) => !isWildcard(url));

@@ -22,7 +22,7 @@ export function checkInitialMembers(founders: readonly NamedUrl[]): void {
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
-/** Returns a PeerList for explicit URLs, which have no ordinals. */
+/** Returns a PeerList for explicitly listed URLs. Unlike the members of a pattern with {n}, these peers are not numbered. */
 export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList {
   return {
     initialMembers: async () => initialMemberUrls(await urls()).map(peerNameOf),
@@ -43,7 +43,7 @@ export function patternPeers(pattern: string, founders: readonly NamedUrl[]): Pe
   };
 }
 
-/** Returns null if the name does not match. */
+/** Returns the member with this name in an --initial-cluster pattern; null if the name does not fit the pattern. */
 export function memberNamed(pattern: string, name: string): NamedUrl | null {
   const members = numbersIn(name).map((n) => memberAt(pattern, n));
   return members.find((member) => member?.name === name) ?? null;

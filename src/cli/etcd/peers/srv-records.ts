@@ -57,8 +57,9 @@ export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Etc
 }
 
 /**
- * Resolves to the record of this member: the one for a URL in its flags, or without such URLs the one for its name or machine. Rejects
- * with RaftKvError "unavailable" unless exactly one fits. With --auto-join, a member with a URL needs no record.
+ * Finds this member's SRV record. It matches the URLs in `given`, or without those the member's name or the machine's
+ * addresses. Rejects with RaftKvError "unavailable" unless exactly one record fits. With --auto-join, a member with a
+ * configured URL needs no record.
  */
 export async function ownRecord(
   urls: readonly ServerUrl[],

@@ -75,8 +75,8 @@ export function archiveSourceOf(location: string, values: RestoreValues): Archiv
 }
 
 /**
- * Returns the archive that a restore reads; null if `path` is a snapshot file, or null. Throws UsageError if --at or --from-cluster would
- * be ignored. `needed` names what must then be given.
+ * Returns the archive at `path`; null if `path` is null or names a snapshot file. Throws UsageError if --at or
+ * --from-cluster is given without an archive. `needed` names the missing argument in that message.
  */
 export function restoredArchiveOf(
   path: string | null,
@@ -110,7 +110,10 @@ function kindOf(path: string): "file" | "directory" | "missing" {
   }
 }
 
-/** Returns how a command reads an archive: it shows its progress, and ends at Ctrl-C. */
+/**
+ * Returns the settings with which a command reads an archive. They show progress on `line`, and abort the read when
+ * `signal` aborts.
+ */
 export function commandReadContext(
   line: ProgressLine,
   signal?: AbortSignal,

@@ -24,7 +24,8 @@ export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, a
   const user = "user" in given ? login?.name : null;
   const files = Object.fromEntries(FILE_OPTIONS.map((name) => [name, given[name]]));
   const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
-  // etcdctl refuses a flag whose variable is set, so omit it, unless the variable may be for another cluster.
+  // etcdctl refuses a flag whose ETCDCTL_* variable is also set. So the flag is omitted, unless the variable may be for
+  // another cluster.
   const isNeeded = ([name]: readonly [string, unknown]): boolean =>
     name in given ||
     "address" in given ||

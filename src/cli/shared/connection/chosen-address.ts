@@ -1,4 +1,4 @@
-/** Which frontend or member a command calls. */
+/** Chooses which of the given addresses a command calls. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection } from "../../../cli-client/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
@@ -28,7 +28,7 @@ export async function chooseAddress(
   });
 }
 
-/** Resolves to false for a frontend. Rejects with RaftKvError if the address does not respond. */
+/** Resolves to whether `address` is a cluster member rather than a frontend. Rejects with RaftKvError if it does not respond. */
 export async function isMember(address: string, timeoutMs: number, dialer: Dialer): Promise<boolean> {
   using connection = new FrontendConnection(address, timeoutMs, dialer);
   try {

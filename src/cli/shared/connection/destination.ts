@@ -57,7 +57,7 @@ export function tlsFilesOf(
     const names = "cert" in given || "key" in given ? "--cert and --key" : "ETCDCTL_CERT and ETCDCTL_KEY";
     throw new UsageError(`${names} belong together: they name a client certificate and its key`);
   }
-  // As in etcdctl, the scheme of an endpoint wins over the files.
+  // As in etcdctl, http:// endpoints use plaintext even if certificate files are given.
   if (endpoints.split(",").every((endpoint) => /^\s*http:\/\//i.test(endpoint))) return null;
   if ((cacert ?? cert) === null && !/https:\/\//i.test(endpoints)) return null;
   const ca = cacert ?? (process.env["SSL_CERT_FILE"] || SYSTEM_CAS.find((path) => existsSync(path)));

@@ -24,7 +24,10 @@ const OWN_FILES: readonly string[] = ["config.ini", SETTINGS.Servers.persistent_
 const HTTP2_PREFACE = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const PROBE_MS = 1000;
 
-/** Resolves to the variables that count. Reports on stderr a choice that the command line does not show. Rejects with UsageError. */
+/**
+ * Resolves to the ETCDCTL_* variables that apply to this command. Says on stderr if they are ignored, or if they choose
+ * the endpoints. Rejects with UsageError.
+ */
 export async function etcdctlVariables(given: GivenOptions): Promise<EtcdctlVariables> {
   const entries = NAMES.map((name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const);
   const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
