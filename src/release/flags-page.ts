@@ -51,7 +51,7 @@ function flagTable(flags: readonly (readonly [name: string, flag: Parameters[str
   return table(["Flag", "Meaning", "Default"], rows);
 }
 
-/** Removes the mark that RaftKV's own flags have in --help. On the page, they have a heading instead. */
+/** Removes the prefix "Not in etcd:" from a flag's help text. The page lists these flags under their own heading instead. */
 function withoutOwnMark(help: string): string {
   return help.replace(/^Not in etcd: (.)/, (_, first: string) => first.toUpperCase());
 }

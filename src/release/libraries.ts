@@ -15,7 +15,7 @@ const LIBS = '/// <reference lib="es2022" />\n/// <reference lib="esnext.disposa
 
 /**
  * esbuild turns each `require` of a built-in module, also in grpc-js, into a call of the global `require`. An ES module has none.
- * In such a bundle, and only there, one is defined until this file has loaded.
+ * In such a bundle, and only there, this prologue defines a global `require` until this file has loaded.
  */
 const PROLOGUE = `"use strict";
 var moduleFilename = typeof __filename === "string" ? __filename : process.argv[1];
@@ -41,7 +41,7 @@ async function codeOf(entry: string, exported: string): Promise<string> {
   });
   const [output] = outputs;
   if (output === undefined || outputs.length > 1) throw new Error(`${entry} does not become one file`);
-  // Node.js finds the names for `import` by this pattern, without running the file.
+  // Node.js detects the named exports of a CommonJS file from this pattern, without running the file.
   const annotation = `0 && (module.exports = { ${exported} });\n`;
   return PROLOGUE + (await output.text()) + EPILOGUE + annotation;
 }
